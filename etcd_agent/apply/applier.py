@@ -62,6 +62,7 @@ from etcd_agent.model.omissions import Refusal
 from etcd_agent.model.results import (
     APPLIED,
     HELD,
+    PLANNED,
     RESUMED,
     ROLLED_BACK,
     UNCHANGED,
@@ -586,6 +587,9 @@ class ResourceApplier:
         """Run a step without the writes that this host holds, and hold urgent writes that it rolls back."""
         if step.resource.parts != wanted.resource.parts:  # A saved definition has no parts.
             step = replace(step, resource=replace(step.resource, parts=wanted.resource.parts))
+        if step.only_renders and (snapshot := step.snapshot):
+            plan = partial(self.plan, step.resource, snapshot)
+            return _result_of(step.resource, lambda: PassOutcome(PLANNED, snapshot.revision, hash=plan().target.hash))
         if step.version is None or step.snapshot is None:
             return self._run_step(gate, wanted, step)
         host = self._host_log(
@@ -647,6 +651,7 @@ class ResourceApplier:
         if urgent is not None and kind is ApplyKind.URGENT:
             urgent.take_turn = partial(gate.acquire, step.resource, urgent.snapshot.revision)
         one_pass = self._pass(resource, step.snapshot, timing, _override_of(step), urgent)
+        one_pass.skips_trigger = step.skips_trigger
         one_pass.is_restore = kind in (ApplyKind.FIRST_FILES, ApplyKind.RESTORE) and not step.is_catching_up
         return self._announced(
             replace(one_pass, on_rendered=partial(gate.rendered, step.resource)), Pass.apply

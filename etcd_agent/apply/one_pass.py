@@ -51,6 +51,7 @@ class Pass:
     override: Override = Override.NONE
     on_rendered: Callable[[str], None] = lambda files_hash: None
     is_restore: bool = False
+    skips_trigger: bool = False
     _planned: Content | None = field(default=None, init=False)
 
     @property
@@ -216,7 +217,9 @@ class Pass:
 
     def _awaits_trigger(self, snapshot: Snapshot, manifest: Manifest) -> bool:
         """Whether the keys must wait for a put of the resource's trigger key."""
-        return not self.override.is_forced and awaits_trigger(self.resource, snapshot, manifest)
+        return not (self.override.is_forced or self.skips_trigger) and awaits_trigger(
+            self.resource, snapshot, manifest
+        )
 
     def _still_written(self, snapshot: Snapshot, manifest: Manifest) -> PassOutcome | None:
         """Return the outcome for written files whose reload must still wait; None if there are none."""

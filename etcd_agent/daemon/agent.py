@@ -361,8 +361,6 @@ class Agent:
             self._scheduler.changed(resource, now)
             if resource.name in running:
                 self._applier.notice(resource, self._watch_groups.reader(resource, self._store))
-            if self._services.gate is not None:
-                self._services.gate.notice(resource)
 
     def _finish(self, message: Finished, now: float) -> None:
         resource, result = message.resource, message.result

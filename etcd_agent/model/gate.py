@@ -19,7 +19,7 @@ PassResult = PassOutcome | AgentError
 
 @dataclass(frozen=True, slots=True)
 class ApplyStep:
-    """One apply. ``is_present``: of the store's keys and the deployed templates, not of an earlier version.
+    """One apply. ``is_present``: of the host's newest bundle, not of an earlier version.
 
     ``skips_guards``: the guards about content do not apply. ``force``: as in ``apply --force``.
     """
@@ -29,6 +29,8 @@ class ApplyStep:
     kind: ApplyKind
     is_present: bool = False
     skips_guards: bool = False
+    skips_trigger: bool = False
+    """The bundle has other values than the files, although the trigger may not have been put again."""
     force: bool = False
     only_bakes: bool = False
     """The service runs the files already, so the forced step does not reload it."""
@@ -36,6 +38,8 @@ class ApplyStep:
     """The version that ``resource`` and ``snapshot`` come from."""
     is_dry_run: bool = False
     """Only render, check and probe. The result is PLANNED, or the error that an apply would have."""
+    only_renders: bool = False
+    """Only render. The result is PLANNED with the hash of the files, or the error."""
     is_catching_up: bool = False
     """The last good state is newer than the host's files, so those were not undone, and are a way back."""
     is_undo: bool = False

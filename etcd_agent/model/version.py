@@ -8,7 +8,13 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
-from etcd_agent.model.definitions import automatic_patterns, subtrees_of, template_name, urgent_patterns
+from etcd_agent.model.definitions import (
+    automatic_patterns,
+    subtrees_of,
+    template_name,
+    trigger_key,
+    urgent_patterns,
+)
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource, minimal_ranges
 from etcd_fleet.protocol.entries import (
@@ -21,7 +27,6 @@ from etcd_fleet.protocol.entries import (
     with_keys_from,
 )
 from etcd_fleet.protocol.parts import single_part
-from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import PartPattern, Version
 from etcd_fleet.protocol.subtrees import (
     LEASED,
@@ -94,11 +99,6 @@ class HostVersion:
         trigger = self.entries.get(subtree.trigger)
         return own if trigger is None else {**own, subtree.trigger: trigger}
 
-    def staged_in(self, subtree: KeySubtree) -> Entries:
-        """Return the staged entries of a subtree."""
-        own = subtree.select(self.entries_for(subtree))
-        return {key: entry for key, entry in own.items() if key in self.staged}
-
     @cached_property
     def _by_root(self) -> Mapping[str, Entries]:
         return by_root(self.entries, self.resource.ranges)
@@ -162,7 +162,6 @@ class HostVersion:
         self,
         newest: HostVersion,
         read: ReadSubtrees = lambda roots, revision: None,
-        rollout: Progress | None = None,
         *,
         is_v2: bool = False,
         patterns: tuple[str, ...] | None = None,
@@ -185,7 +184,7 @@ class HostVersion:
             seen = {key: revision for key, revision in seen.items() if key in urgent}
             seen |= revisions_of(split_urgent(now, patterns).staged)
         old, new = KeysAt(self.revision, self.entries), KeysAt(newest.revision, now)
-        entries = with_urgent_changes(old, seen, new, patterns, lambda at: read(roots, at), rollout)
+        entries = with_urgent_changes(old, seen, new, patterns, lambda at: read(roots, at))
         # No comparison of the two revisions shows a key that has come and gone between them.
         deleted = within(split_urgent(self._later_keys, patterns).urgent, roots).keys() - now.keys()
         if deleted:
@@ -207,10 +206,8 @@ class HostVersion:
 
     @cached_property
     def _staged_content(self) -> object:
-        """What makes a staged change: the values of the staged keys, or else the revision of the trigger."""
-        if self.resource.trigger and self.subtrees:
-            return [version.name for version in self.subtrees.values()]
-        return values_of(self.staged)
+        """What makes a staged change: the values of the staged keys, and the revision of a trigger."""
+        return values_of(self.staged), self.entries.get(trigger_key(self.resource))
 
     def equals_except_urgent(self, other: HostVersion) -> bool:
         """Whether the two differ at most in urgent keys, and in writes of the same values."""

@@ -24,6 +24,7 @@ from etcd_agent.rollout.coordinator.driver import Coordinator
 from etcd_agent.rollout.coordinator.thread import CoordinatorThread
 from etcd_agent.rollout.host.membership import Membership
 from etcd_agent.rollout.host.outcomes import store_error
+from etcd_agent.rollout.host.reconciler import Surroundings
 from etcd_agent.rollout.host.version_file import StateFile, StateFileOnDisk
 from etcd_agent.rollout.restarts import Processes, main_processes
 from etcd_agent.store.follower import with_remedy
@@ -101,25 +102,42 @@ class FleetGate:
         *,
         force: bool = False,
     ) -> PassResult:
-        """Run a pass: choose each step under the lock, apply it without, and then publish the records."""
+        """Run a pass under the lock, except for its steps, and then publish the records."""
         has_keys = snapshot is not None
-        try:
-            with self._lock:
-                reconciler = self._member.begin_pass(resource, has_keys=has_keys)
-                steps = reconciler.run_pass(resource, snapshot, observe, force)
-                step = next(steps)
-            while True:
-                result = apply(step)
-                with self._lock:
-                    step = steps.send(result)
-        except StopIteration as end:
-            outcome: PassResult = end.value
+        agent = Surroundings(
+            observe,
+            partial(self._unlocked, apply),
+            partial(self._tell_coordinator, resource.name),
+            self._sleep,
+        )
+        with self._lock:
+            outcome = self._member.begin_pass(resource).run_pass(resource, snapshot, agent, force)
         with self._lock, suppress(EtcdError):  # The next tick repeats the writes.
             if has_keys or self._follow is not None:  # The host does not join before it has keys.
                 self._start_threads()
-                self._member.end_pass(resource.name, has_keys=has_keys)
+                self._member.end_pass(resource.name)
         self._tick_needed.set()
         return outcome
+
+    def _unlocked(self, apply: Callable[[ApplyStep], PassResult], step: ApplyStep) -> PassResult:
+        """Run a step without the lock, so that the leases are renewed and grants arrive meanwhile."""
+        self._lock.release()
+        try:
+            return apply(step)
+        finally:
+            self._lock.acquire()
+
+    def _sleep(self, seconds: float) -> None:
+        self._lock.wait_for(lambda: False, seconds)
+
+    def _tell_coordinator(self, name: str, through_store: bool) -> None:
+        """Have the coordinator read the resource's keys. Raises EtcdError."""
+        if through_store:
+            self._start_threads()
+            self._member.tracked[name].publisher.is_urgent = True
+            self._member.flush()
+        elif self._coordinator is not None:
+            self._coordinator.notice(name)
 
     def rendered(self, resource: Resource, files_hash: str) -> None:
         """Note which files the running step would write."""
@@ -206,11 +224,6 @@ class FleetGate:
         """Whether the resource has files, and only waits for its group or its bake time."""
         return self._member.awaits_group(name)
 
-    def notice(self, resource: Resource) -> None:
-        """Note that a key of the resource has changed. It takes no lock, and so never waits."""
-        self._member.notice(resource.name)
-        self._tick_needed.set()
-
     def join_without_resources(self) -> None:
         """Join if the group has an open rollout, although no pass will come. It does not wait.
 
@@ -283,7 +296,7 @@ class FleetGate:
         if isinstance(news, Listing):
             if store_replacements != self._store_replacements:
                 self._store_replacements = store_replacements
-                self._member.distrust_store()
+                self._member.distrust_store(is_replaced=True)
             self._take_assignment(next((kv for kv in news.kvs if kv.key == key), None))
         elif events := [event for event in news.events if event.kv.key == key]:
             self._take_assignment(events[-1].kv if events[-1].kind is EventKind.PUT else None)

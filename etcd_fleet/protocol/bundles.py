@@ -106,27 +106,32 @@ def take_writes(log: Log, keys: Keys, rewritten: Set[str]) -> Log:
     the two may pass the tests together.
     """
     holds = without_keys(log.holds, rewritten | (keys_of(log.holds) - keys.pending))
-    new = _writes_to(keys.pending - (log.keys - rewritten), keys)
+    new = writes_to(keys.pending - (log.keys - rewritten), keys)
     alone = {key for write in new if not keys.is_staged(write) for key in write.keys}
     staged = [key for write in new for key in write.keys if key not in alone]
-    parts = keys_by_part(staged, keys.patterns).keys()
+    earlier = [_without(write, alone) for write in log.writes]  # An urgent write waits for no transaction.
+    last = {key: write for write in (*earlier, *new) for key in write.keys if key in keys.pending}
+    writes = tuple(write for write in (*earlier, *new) if any(last.get(key) is write for key in write.keys))
+    return Log(writes, holds_after(log.holds, holds, staged, keys.patterns))
+
+
+def holds_after(before: Holds, holds: Holds, written: Collection[str], patterns: Patterns) -> Holds:
+    """Return the ``holds`` that remain after a write to staged keys, which has taken keys out of ``before``."""
+    parts = keys_by_part(written, patterns).keys()
 
     def is_due(part: HeldPart) -> bool:
         if part.keys == [TEMPLATES]:  # They get another attempt when the keys beside them are corrected.
             return part.is_among_others and all(
                 each is part or each.revision != part.revision for each in holds
             )
-        is_rewritten = part not in log.holds  # It has lost a key.
-        is_awaited = TEMPLATES in staged or not parts.isdisjoint(keys_by_part(part.keys, keys.patterns))
+        is_rewritten = part not in before  # It has lost a key.
+        is_awaited = TEMPLATES in written or not parts.isdisjoint(keys_by_part(part.keys, patterns))
         return not part.is_stopped and (is_rewritten or (is_awaited and not part.is_urgent))
 
-    earlier = [_without(write, alone) for write in log.writes]  # An urgent write waits for no transaction.
-    last = {key: write for write in (*earlier, *new) for key in write.keys if key in keys.pending}
-    writes = tuple(write for write in (*earlier, *new) if any(last.get(key) is write for key in write.keys))
-    return Log(writes, tuple(part for part in holds if not is_due(part)))
+    return tuple(part for part in holds if not is_due(part))
 
 
-def _writes_to(changed: Set[str], keys: Keys) -> list[Change]:
+def writes_to(changed: Set[str], keys: Keys) -> list[Change]:
     """Return the writes that have given these keys their stored values."""
     puts = writes_of(keys.stored, sorted(changed))
     gone = changed - keys.stored.keys()

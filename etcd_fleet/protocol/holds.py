@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import hashlib
 import sys
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
-from etcd_fleet.protocol.codes import State
-from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, is_leased, with_keys_from
+from etcd_fleet.protocol.entries import Entries, Entry, Revisions, with_keys_from
 from etcd_fleet.protocol.parts import part_of
 from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
@@ -21,7 +20,6 @@ Patterns = tuple[PartPattern, ...]
 
 NEWEST = sys.maxsize
 """The revision of a write that is newer than all holds, such as a deletion without a date."""
-_MOST_OVERWRITTEN = 1000
 
 
 def wanted(store: Entries, good: Entries, holds: Iterable[HeldPart]) -> Entries:
@@ -113,91 +111,6 @@ def after_corrections(
             deleted = tuple(key for change in changes for key in change.keys if key in part.deleted)
             remaining.append(replace(part, changes=changes, deleted=deleted) if corrected else part)
     return tuple(remaining)
-
-
-def with_blamed(holds: Holds, blamed: Holds) -> Holds:
-    """Return ``holds`` plus the new holds ``blamed``. A key that is in both is removed from the
-    older hold.
-    """
-    return (*without_keys(holds, keys_of(blamed)), *blamed)
-
-
-def as_stopped(holds: Holds, keys: Collection[str]) -> Holds:
-    """Return the holds, with each that has any of these keys marked as stopped, as after a person's undo."""
-    return tuple(
-        part if set(part.keys).isdisjoint(keys) else replace(part, state=State.ROLLED_BACK) for part in holds
-    )
-
-
-class HeldValues:
-    """Tells a new value of a held key from a put of the same value, also after a compaction.
-
-    ``digests`` are those of the held values. Only hosts keep them, because a digest reveals a short password.
-    """
-
-    def __init__(self, digests: Mapping[str, str]) -> None:
-        self.digests = dict(digests)
-        self._overwritten: dict[str, str] = {}
-
-    def note_overwritten(self, before: Entries, after: Entries) -> None:
-        """Note the values that were replaced. An undo can stop a write that the history has lost by then."""
-        if before != after:
-            replaced = (key for key in differing_keys(before, after) if key in before)
-            self._overwritten |= {
-                f"{before[key].mod_revision} {key}": digest_of(before[key]) for key in replaced
-            }
-            self._overwritten = dict(list(self._overwritten.items())[-_MOST_OVERWRITTEN:])
-
-    def remember(self, holds: Iterable[HeldPart], store: Entries) -> None:
-        """Note the values that the store still has from the held writes."""
-        for key, at in (write for part in holds for write in _dates_of(part).items()):
-            if key in store and store[key].mod_revision == at and f"{at} {key}" not in self.digests:
-                self.digests[f"{at} {key}"] = digest_of(store[key])
-                self._note_lease(key, at, store)
-
-    def _note_lease(self, key: str, at: int, then: Entries | None) -> None:
-        if then and is_leased(key, then):
-            self.digests[f"leased {key}"] = str(at)
-
-    def keep(self, keys: Collection[str]) -> None:
-        """Forget the values of all other keys."""
-        self.digests = {name: each for name, each in self.digests.items() if name.partition(" ")[2] in keys}
-
-    def corrected_keys(
-        self, part: HeldPart, store: Entries, good: Entries, read: Callable[[int], Entries | None]
-    ) -> list[str]:
-        """Return the part's keys that have other values now. ``read`` gives the keys at a revision.
-
-        The end of a held write's lease corrects no setting, because nobody has asked to delete that.
-        """
-        corrected = []
-        for key, at in _dates_of(part).items():
-            if (name := f"{at} {key}") not in self.digests:
-                seen = self._overwritten.get(name)
-                self.digests[name] = seen or _held_digest(key, at, store.get(key), read, key in part.deleted)
-                self._note_lease(key, at, read(at))
-            is_gone_setting = key not in store and key in good and not good[key].leased
-            has_expired = is_gone_setting and self.digests.get(f"leased {key}") == str(at)
-            if self.digests[name] != digest_of(store.get(key)) and not has_expired:
-                corrected.append(key)
-        return corrected
-
-
-def _dates_of(part: HeldPart) -> dict[str, int]:
-    """Return a revision at which the store had the held value of each key."""
-    return {key: at or part.revision for key, at in part.revisions.items()}
-
-
-def _held_digest(
-    key: str, at: int, present: Entry | None, read: Callable[[int], Entries | None], is_deleted: bool
-) -> str:
-    """Find the digest of a key's value at a revision. Without any evidence, the key still has that value."""
-    if (then := read(at)) is not None:
-        return digest_of(then.get(key))
-    if is_deleted or present is None:
-        return digest_of(None) if is_deleted else "unknown"
-    before_put = read(present.mod_revision - 1)
-    return digest_of(present if before_put is None else before_put.get(key))
 
 
 def digest_of(entry: Entry | None) -> str:

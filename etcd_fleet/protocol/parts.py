@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable
+from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import lru_cache
 from glob import escape
 
-from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
@@ -16,24 +15,14 @@ SINGLE_PART = "a write"
 """The name of the only part of a resource. Texts then speak of the write, as in "a write is held"."""
 OTHER_KEYS = "other keys"
 """The part of the keys that no pattern matches."""
-_MOST_HELD_BYTES = 256 << 10
-"""The most bytes of keys in the holds of one change, so that no record exceeds the size of a request."""
 
 
 @dataclass(frozen=True, slots=True)
 class HeldParts:
-    """The holds of a resource that other changes have overtaken. Only the coordinator writes the record."""
+    """The holds of a resource that other changes have overtaken, and the patterns of its parts."""
 
     parts: tuple[HeldPart, ...] = ()
     patterns: tuple[PartPattern, ...] = ()
-    going_along: tuple[HeldPart, ...] = ()
-    """Only in a record of 0.7.0: holds that hosts were trying once more. See ``load_held``."""
-
-
-def load_held(value: bytes) -> HeldParts:
-    """Parse the stored record of a group's held writes, also in the format of release 0.7.0."""
-    record = load(HeldParts, value)
-    return HeldParts((*record.parts, *record.going_along), record.patterns)
 
 
 def single_part(roots: Iterable[str]) -> tuple[PartPattern, ...]:
@@ -73,28 +62,3 @@ def writes_of(entries: Entries, keys: Iterable[str]) -> tuple[Change, ...]:
         if key in entries:
             by_revision.setdefault(entries[key].mod_revision, []).append(key)
     return tuple(Change(revision, tuple(keys)) for revision, keys in sorted(by_revision.items()))
-
-
-def holds_of(
-    changes: Sequence[Change], patterns: tuple[PartPattern, ...], common: HeldPart
-) -> tuple[HeldPart, ...]:
-    """Return a record for each part that the changes touch; none if the changes are too large.
-
-    Each record has the whole transactions of its part, and the other fields of ``common``. Where that would
-    repeat too many keys, one record has all changes.
-    """
-    by_part: dict[str, list[Change]] = {}
-    for change in changes:
-        for name in keys_by_part(change.keys, patterns):
-            by_part.setdefault(name, []).append(change)
-    if _size_of(changes) > _MOST_HELD_BYTES:
-        return ()
-    if sum(map(_size_of, by_part.values())) > _MOST_HELD_BYTES:
-        by_part = {SINGLE_PART: list(changes)}
-    parts = [replace(common, name=name, changes=tuple(own)) for name, own in sorted(by_part.items())]
-    return tuple(replace(part, deleted=tuple(sorted({*part.keys} & {*common.deleted}))) for part in parts)
-
-
-def _size_of(changes: Iterable[Change]) -> int:
-    """Return about how many bytes the keys of these changes take in a record."""
-    return sum(len(key) + 4 for change in changes for key in change.keys)

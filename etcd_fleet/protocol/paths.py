@@ -72,6 +72,8 @@ class Paths:
     def of_resource(self, resource: str) -> list[str]:
         """Return the keys at or below which a resource has records without a lease."""
         kinds = (
+            "log",
+            "base",
             "good",
             "held",
             "state",
@@ -118,7 +120,7 @@ class Paths:
         return self.folder("failed")
 
     def key_list(self, resource: str, name: str) -> str:
-        """Return the key of a ``KeyList``. The coordinator writes these too, and deletes them."""
+        """Return the key of a ``KeyList``."""
         return self.key("keys", resource, name)
 
     # --- written by the coordinator ---
@@ -140,13 +142,13 @@ class Paths:
         """Return the key of the ``Progress`` of an ended rollout."""
         return self.key("history", resource, f"{number:010}")
 
-    def last_good(self, resource: str, subtree_id: str) -> str:
-        """Return the key of a ``LastGood``."""
-        return self.key("good", resource, subtree_id)
+    def log(self, resource: str) -> str:
+        """Return the key of the ``GroupLog``."""
+        return self.key("log", resource)
 
-    def held(self, resource: str) -> str:
-        """Return the key of the ``HeldParts``. It is emptied, never deleted: its revision orders versions."""
-        return self.key("held", resource)
+    def base(self, resource: str, root: str) -> str:
+        """Return the key of a subtree's ``Base``."""
+        return self.key("base", resource, root)
 
     def settings(self, resource: str) -> str:
         """Return the key of the ``SettingsInForce``."""

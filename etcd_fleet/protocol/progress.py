@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult
-from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart, PartPattern, Version
-from etcd_fleet.protocol.subtrees import overlap, root_of
-from etcd_fleet.protocol.template_names import text_hash
+from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart, PartPattern
+from etcd_fleet.protocol.subtrees import overlap
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +40,10 @@ class Progress:
 
     revision: int = 0
     """The revision of the write that began it; for templates, that of the group's keys at that time."""
+    bundle: int = field(default=0, kw_only=True)
+    """The number of the candidate that began it. Later candidates have changed no further file."""
     keys: tuple[str, ...] = ()
-    """The keys whose values differ from the last good state."""
+    """The keys that it changes."""
     has_all_keys: bool = False
     """``keys`` is known to be complete."""
     author: str = ""
@@ -52,8 +52,6 @@ class Progress:
     """The note of that write."""
     changes: tuple[Change, ...] = field(default=(), kw_only=True)
     """All writes that it carries, oldest first, with those of the rollouts that it has replaced."""
-    deleted: tuple[str, ...] | None = field(default=None, kw_only=True)
-    """The keys whose last write in ``changes`` is a deletion. None if too many, or from before 0.7.0."""
     key_list: str = field(default="", kw_only=True)
     """The name of the ``KeyList`` that completes ``keys`` and ``changes`` in the store."""
 
@@ -96,46 +94,29 @@ class Progress:
     """A host has rolled it back. Unlike ``failed``, this outlasts a correction of the keys."""
     templates: tuple[str, ...] = ()
     """The text hashes of the templates, if these or the resource files have changed."""
-    targets: Mapping[str, Version] = field(default_factory=dict)
-    """The versions that differ from the last good state, by subtree id."""
-    writes: Mapping[str, int] | None = field(default=None, kw_only=True)
-    """For each root, the last write that changes a file. None if an earlier release wrote the record."""
-    revisions: tuple[int, ...] = ()
-    """The ``revision`` of the rollouts that it has replaced, and its own."""
+    roots: tuple[str, ...] = field(default=(), kw_only=True)
+    """The first roots of the subtrees that it changes."""
     ended_revision: int = 0
     """The revision of the group's keys when it last ended."""
     undo_revision: int = 0
     """The revision of the latest request for an undo that was carried out."""
-    dropped: tuple[Version, ...] = field(default=(), kw_only=True)
-    """The last good versions that a person's undo has dropped, newest first, until a host has gone back."""
+    may_be_cancelled: bool = field(default=False, kw_only=True)
+    """A person has undone keys that all hosts ran, and no host has shown yet that the old keys work."""
 
     # --- what has stopped it ---
 
     cause: str = field(default="", kw_only=True)
     """The first error, or else the undo."""
     blamed: tuple[HeldPart, ...] = field(default=(), kw_only=True)
-    """The writes at fault. They are held as soon as another write would have to wait for them."""
+    """The holds of its writes, while it is open. Readers fill this in from the ``GroupLog``."""
     patterns: tuple[PartPattern, ...] = field(default=(), kw_only=True)
     """With ``blamed``: the patterns of the resource's parts."""
     overtaken: tuple[str, ...] = field(default=(), kw_only=True)
-    """Those of its keys that are held now. The next rollout carries the other keys."""
+    """Those of its keys that were held when it ended."""
     suspects: tuple[int, ...] = field(default=(), kw_only=True)
     """The revisions of the changes at fault, if an undo would take back other changes too."""
-    stopped_changes: tuple[int, ...] = field(default=(), kw_only=True)
-    """The revisions of the changes that have stopped an earlier rollout already."""
-    corrections: tuple[int, ...] = field(default=(), kw_only=True)
-    """The revisions of the latest writes that have replaced a held value. Their revert would restore it."""
     old_value_fails: bool = field(default=False, kw_only=True)
     """What it changes fails in the last good state too."""
-
-    # --- what keeps a steady writer from starving the hosts ---
-
-    replacements: int = field(default=0, kw_only=True)
-    """How many running rollouts in a row were replaced on the way to this rollout."""
-    is_repeated: bool = field(default=False, kw_only=True)
-    """A host had taken one of those rollouts already."""
-    is_pinned: bool = field(default=False, kw_only=True)
-    """Newer writes wait for its end, instead of replacing it."""
 
     # --- earlier sizes of the group, so that hosts that come or go cannot release a change ---
 
@@ -145,8 +126,6 @@ class Progress:
     """How many hosts lived when the stage began. Those that join later do not widen it."""
     known_hosts: int = 0
     """The most hosts that have had the resource since the rollout before. While some miss, pauses hold."""
-    inherited: int | None = None
-    """At least so many hosts count as exposed, with or without a record; see ``take_over``."""
 
     # --- bookkeeping ---
 
@@ -164,22 +143,6 @@ class Progress:
     def is_running(self) -> bool:
         """Whether it is open and goes on by itself."""
         return self.is_open and self.state == RolloutPhase.IN_PROGRESS
-
-    @property
-    def defers_writes(self) -> bool:
-        """Whether hosts may leave newer writes for the next rollout."""
-        return self.is_open and self.is_pinned
-
-    @property
-    def read_revision(self) -> int:
-        """The latest revision at which hosts have read the versions that it carries."""
-        return max((target.revision for target in self.targets.values()), default=0)
-
-    @property
-    def rewritten_keys(self) -> set[str]:
-        """The keys of which it carries three writes or more, as from a steady writer."""
-        writes = Counter(key for change in self.changes for key in change.keys)
-        return {key for key, count in writes.items() if count >= 3}
 
     @property
     def is_undo_in_force(self) -> bool:
@@ -206,91 +169,32 @@ class Progress:
         """The index of the stage of all hosts."""
         return self.stages - 1
 
-    def may_delete(self, key: str) -> bool:
-        """Whether its last write to the key is a deletion, as far as the record tells."""
-        return self.deleted is None or key in self.deleted
-
     def is_touched_by(self, keys: Iterable[str]) -> bool:
         """Whether any of these keys or prefixes is in a subtree that it changes."""
-        return any(
-            overlap(key.rstrip("/"), root_of(subtree_id)) for key in keys for subtree_id in self.targets
-        )
-
-    def carries_template(self, name: str) -> bool:
-        """Whether it is open, and rolls out templates with the same text as those of this name."""
-        return self.is_open and text_hash(name) in self.templates
+        return any(overlap(key.rstrip("/"), root) for key in keys for root in self.roots)
 
     # --- transitions ---
 
-    def successor(
-        self,
-        resource: str,
-        *,
-        revision: int,
-        known_hosts: int,
-        copies: str,
-        now: float,
-    ) -> Progress:
+    def successor(self, resource: str, *, bundle: int, known_hosts: int, copies: str, now: float) -> Progress:
         """Begin the next rollout, at its first stage.
 
-        If this one is still open, its exposed hosts stay exposed, so the next one keeps its bounds for them.
+        If this one is still open, its exposed hosts stay exposed, so the next one keeps its bound for them.
         """
-        replaced = self if self.is_open else Progress(inherited=0, deleted=())
-        held = {each.revision for each in self.changes if set(each.keys) <= set(self.overtaken)}
-        carried = tuple(each.revision for each in self.changes[-MOST_CHANGES:] if each.revision not in held)
-        # A held change returns with a later write to its part, perhaps after many other rollouts.
-        stopped = self.suspects or (sorted(held) if self.overtaken else carried if self.cause else ())
         return Progress(
             resource=resource,
             number=self.number + 1,
-            revision=revision,
-            has_all_keys=True,
-            changes=tuple(change for change in replaced.changes if change.revision not in held),
-            deleted=replaced.deleted,
-            stopped_changes=tuple(sorted({*self.stopped_changes, *stopped})[-MOST_CHANGES:]),
-            corrections=self.corrections,
-            writes=replaced.writes,
+            bundle=bundle,
             started=now,
-            revisions=(*(each for each in replaced.revisions if each not in held), revision)[-MOST_NAMES:],
-            stage_hosts=replaced.stage_hosts,
+            stage_hosts=self.stage_hosts if self.is_open else 0,
             known_hosts=known_hosts,
-            inherited=replaced.inherited,
             copies=copies,
-        )
-
-    def carrying(
-        self,
-        keys: Iterable[str],
-        targets: Mapping[str, Version],
-        templates: tuple[str, ...],
-        *,
-        are_all_keys: bool,
-    ) -> Progress:
-        """Add changed keys to those that it lists, and take the newest versions as its change."""
-        return replace(
-            self,
-            keys=tuple(sorted({*self.keys, *keys})),
-            has_all_keys=self.has_all_keys and are_all_keys,
-            targets=targets,
-            templates=templates or self.templates,
         )
 
     def with_changes(self, changes: Iterable[Change]) -> Progress:
         """Add changes to those that it lists, and take author and note from the one that began it."""
-        parts = (*changes, *self.changes)
-        first = [part for part in parts if part.revision == self.revision]
-        own = _merged([*first, Change(author=self.author, note=self.note)])
-        return replace(self, changes=merge_changes(parts), author=own.author, note=own.note)
-
-    def with_corrections(self, revisions: Iterable[int]) -> Progress:
-        """Add to the writes that have replaced a held value."""
-        return replace(self, corrections=tuple(sorted({*self.corrections, *revisions})[-MOST_NAMES:]))
-
-    def with_deletions(self, keys: Collection[str] | None, *, put: Iterable[str] = ()) -> Progress:
-        """Add to the deleted keys, None if unknown, and take out those that were put again."""
-        deleted = None if keys is None or self.deleted is None else {*self.deleted, *keys}.difference(put)
-        is_known = deleted is not None and len(deleted) <= MOST_NAMES
-        return replace(self, deleted=tuple(sorted(deleted or ())) if is_known else None)
+        merged = merge_changes((*changes, *self.changes))
+        own = next((change for change in merged if change.revision == self.revision), Change())
+        return replace(self, changes=merged, author=own.author, note=own.note)
 
     def at_next_stage(self, *, living_hosts: int) -> Progress:
         """Begin the next stage, because the present one is over."""
@@ -346,37 +250,24 @@ class Progress:
             cause="" if result is RolloutResult.COMPLETED else self.cause,
             blamed=(),
             patterns=(),
-            dropped=(),
+            may_be_cancelled=False,
             ended=now,
             ended_revision=revision,
         )
 
-    def reopened_for_undo(
-        self, request_revision: int, targets: Mapping[str, Version], templates: Iterable[str]
-    ) -> Progress:
-        """Put an undo of these versions and templates in force. An ended rollout is open again."""
-        return replace(
-            self,
-            result="",
-            ended=0.0,
-            stage=0,
-            is_undone=True,
-            undo_revision=request_revision,
-            inherited=0,
-            overtaken=(),
-            targets=targets,
-            templates=tuple(sorted(templates)),
-        )
+    def reopened_for_undo(self, request_revision: int) -> Progress:
+        """Put an undo in force. An ended rollout is open again."""
+        return replace(self, result="", ended=0.0, stage=0, is_undone=True, undo_revision=request_revision)
 
     def resumed(self) -> Progress:
-        """Lift the undo, so that the change begins again at the first stage."""
+        """Begin again at the first stage, because a person has retried the change."""
         return replace(
-            self, is_undone=False, stage=0, extra_canary="", blamed=(), dropped=(), cause="", rushed_by=""
+            self, is_undone=False, stage=0, extra_canary="", may_be_cancelled=False, cause="", rushed_by=""
         )
 
     def for_history(self) -> Progress:
         """Drop what matters only while it is the latest rollout."""
-        return replace(self, reason="", reason_code=Reason.NONE, targets={}, writes=None, corrections=())
+        return replace(self, reason="", reason_code=Reason.NONE)
 
 
 def merge_changes(changes: Iterable[Change]) -> tuple[Change, ...]:

@@ -1,4 +1,4 @@
-"""The records of a rollout group, except ``Progress``. ``Paths`` has their keys. Pure.
+"""The records of a rollout group, except ``Progress`` and ``GroupLog``. ``Paths`` has their keys. Pure.
 
 They outlast an upgrade and the way back, so a stored field keeps its name and meaning. A new field
 needs a default that is right for the records without it. Times are seconds since the epoch, for people.
@@ -6,8 +6,8 @@ needs a default that is right for the records without it. Times are seconds sinc
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from etcd_fleet.protocol.codec import SparseRecord, load, stored_as
 from etcd_fleet.protocol.codes import GrantVerdict, HaltedBy, HostState, State, WaitNotice
@@ -26,7 +26,7 @@ REVERT_NOTE = "revert "
 ON_FAILURE = "on_failure"
 """The sender of an undo that a rollback has caused."""
 UNDO_DEPTH = 5
-"""How many versions of a subtree are recorded before its last good one."""
+"""How many completed rollouts an undo can take back."""
 
 TEMPLATES = "the templates"
 """Among the keys of a write, it stands for a deployment of templates or of a resource file."""
@@ -43,37 +43,17 @@ class Version:
     """The hash of its staged keys and their revisions; "" if the keys have not been read."""
     revision: int = 0
     """The revision of the store at which a host read it."""
-    since: int = 0
-    """The revision of the last write to the subtree that changed a file of that host."""
-    after: int = field(default=0, kw_only=True)
-    """That host still had other files at this revision; 0 if unknown. A host that reads several writes at
-    once gives the last as ``since``, so the cause can be any write after this revision."""
     urgent: str = ""
     """The hash of its urgent keys; "" if the subtree has no urgent patterns."""
     unleased: str = field(default="", kw_only=True)
-    """The hash of its urgent keys without a lease; "" as for ``urgent``, and from releases before 0.6.0."""
-    held: int = field(default=0, kw_only=True)
-    """The revision of the ``HeldParts`` by which the host has made the version."""
-    in_store: str = field(default="", kw_only=True)
-    """If held parts have their last good keys in it: the name of the keys as the store had them."""
-    earlier_keys: Mapping[str, int] | None = field(default=None, kw_only=True, compare=False)
-    """With ``in_store``: the revisions of the first of those last good keys; 0 for a key that it lacks."""
-    subtree: str = ""
-    """Only in the last good state: the id of the subtree."""
-    rollout: int = 0
-    """Only in the last good state: the number of the rollout that tested it."""
-
-    @property
-    def recency(self) -> tuple[int, int, int]:
-        """Orders versions. A host can learn of newer keys before newer held parts, or after them."""
-        return max(self.revision, self.held), self.held, self.revision
+    """The hash of its urgent keys without a lease; "" as for ``urgent``."""
 
     def has_same_keys(self, other: Version) -> bool:
         """Whether both the staged and the urgent keys are those of the other version."""
         return self.name == other.name and self.urgent == other.urgent
 
     def has_same_lasting_keys(self, other: Version) -> bool:
-        """Whether the two versions differ at most in urgent keys with a lease, which no undo needs."""
+        """Whether the two versions differ at most in urgent keys with a lease."""
         if self.unleased and other.unleased:
             return (self.name, self.unleased) == (other.name, other.unleased)
         return self.has_same_keys(other)
@@ -201,8 +181,40 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
+class ServiceHealth:
+    """What a member knows about its service. The names are those of parts, health checks and targets."""
+
+    is_down: bool = False
+    """The service did not run when the host last looked."""
+    failing: tuple[str, ...] | None = None
+    """What fails without the candidate; None if the host has not looked."""
+    repaired: tuple[str, ...] = ()
+    """What has begun to work with the candidate."""
+    unrelated: tuple[str, ...] = ()
+    """The parts that fail their health checks, but are no part of the change."""
+    dead: tuple[str, ...] = ()
+    """Those of the parts in ``Guidance.tests`` whose last good targets accept no connection."""
+    error: str = ""
+    """How the latest health checks after the bake time have failed."""
+    promotion: int = 0
+    """The revision of the latest request for a promotion for which the host has run its health checks."""
+
+
+@dataclass(frozen=True, slots=True)
+class Refusal:
+    """Why a member does not run its bundle. The ``changes`` of its parts have only revisions."""
+
+    parts: tuple[HeldPart, ...] = ()
+    """The parts whose writes are at fault, if the host can tell."""
+    waits_for: tuple[str, ...] = ()
+    """It refuses only until the probes of these targets pass. The names are hashes."""
+    is_login_rejected: bool = False
+    """Such a target has refused the login, so tries by further hosts could lock the account."""
+
+
+@dataclass(frozen=True, slots=True)
 class HostStatus(SparseRecord):
-    """What a member wants and what it runs, for one resource. The record has the agent's lease."""
+    """What a member reads and what it runs, for one resource. The record has the agent's lease."""
 
     # Its request
     state: str = field(default=HostState.STARTING, metadata=stored_as("step"))
@@ -210,149 +222,74 @@ class HostStatus(SparseRecord):
     """The number of its request. A grant is valid only for the ticket that it names."""
     request: str = ""
     """The ``ApplyKind`` that it waits to do, or has refused."""
-
-    is_forced: bool = field(default=False, kw_only=True)
+    is_forced: bool = False
     """A person has asked for it with ``apply --force``."""
 
-    # Its present version: the newest keys that it has read, and the templates that are deployed there
-    change: str = ""
-    """The hash of the staged keys of all its subtrees."""
+    # What it reads
     subtrees: Mapping[str, Version] = field(default_factory=dict, metadata=stored_as("parts"))
-    """The version of each subtree, by the subtree's id."""
-    template: str = ""
-    """The name of its templates; see ``template_names.py``."""
-
-    # What it runs
-    applied: Mapping[str, str] = field(default_factory=dict)
-    """The names of the versions that its files come from, by root; empty if it has no files."""
-    applied_revision: int = 0
-    """The revision of the newest staged key that it runs."""
-
-    # What it knows about the present version
-    first_revision: int = 0
-    """The revision of the agent's first rendering. It cannot tell which earlier writes changed a file."""
-    is_change: bool = False
-    """The present version is not one that it may run without a stage."""
-    is_stale: bool = False
-    """A key has changed that it has not looked at yet."""
-    is_quiet: bool = field(default=False, kw_only=True)
-    """It may have read newer keys that need no rollout. It names those late, or on request."""
-    has_deferred: bool = field(default=False, kw_only=True)
-    """The present version has writes that had to wait for the end of an earlier rollout."""
-    steady_keys: tuple[str, ...] = field(default=(), kw_only=True)
-    """The first keys of an unfinished rollout that a program is still writing."""
-    is_down: bool = False
-    """Its service did not run when it last looked."""
-    keys: tuple[str, ...] = ()
-    """The keys whose values differ from the last good state, without writes that its layers override."""
-    changes: tuple[Change, ...] = field(default=(), kw_only=True)
-    """The first and the latest put of each such value, without authors. A deleted key is in none."""
-    key_list: str = field(default="", kw_only=True)
-    """The name of the ``KeyList`` that completes the last two fields in the store."""
-    shadowed: tuple[str, ...] = ()
-    """The roots with a changed key that a later layer overrides, so that this host cannot test it."""
-    error: str = ""
-    """Why it refuses the present version, or which service is down."""
-    is_refusal_old: bool = field(default=False, kw_only=True)
-    """It refuses because of a rollback before the agent's start, so this record is newer than the refusal."""
-    waits_for: tuple[str, ...] = field(default=(), kw_only=True)
-    """It refuses only until the probes of these targets pass. The names are hashes."""
-    is_login_rejected: bool = field(default=False, kw_only=True)
-    """Such a target has refused the login, so tries by further hosts could lock the account."""
-    restore_error: str = field(default="", metadata=stored_as("stuck"))
-    """Why it cannot return to the last good state."""
-
-    # What it knows about the files that it runs
-    has_urgent_keys: bool = field(default=False, kw_only=True)
-    """They have the urgent keys of ``subtrees``. It says so only of keys that come beside blamed writes."""
-    failing: tuple[str, ...] | None = field(default=None, kw_only=True)
-    """The health checks and targets that fail without the present version; None if it has not looked."""
-    repaired: tuple[str, ...] = field(default=(), kw_only=True)
-    """Those that have begun to work with the present version."""
-    unhealthy_parts: tuple[str, ...] = field(default=(), kw_only=True)
-    """The parts that fail their health checks, but are no part of the change."""
-    crashed_with: tuple[Change, ...] = field(default=(), kw_only=True)
-    """The first writes that it has last rolled back after their bake time. A deletion has the revision 0."""
-    crash: str = field(default="", kw_only=True)
-    """The error of that rollback."""
-    promotion: int = field(default=0, kw_only=True)
-    """The revision of the latest request for a promotion for which it has run its health checks."""
-    health_error: str = field(default="", kw_only=True)
-    """How its latest health checks after the bake time have failed."""
-    refused_write: int = field(default=0, kw_only=True)
-    """The revision without which the refused version passes a dry run; 0 if that is not known."""
-
-    # Its parts
-    patterns: tuple[PartPattern, ...] = field(default=(), kw_only=True)
-    """Empty if the host cannot leave held writes out, as with the v2 API."""
-    blamed: tuple[HeldPart, ...] = field(default=(), kw_only=True)
-    """The parts that have caused ``error``."""
-    corrected: tuple[Change, ...] = field(default=(), kw_only=True)
-    """The first writes that have given held keys other values. An urgent write has the revision 0."""
-    left_out: tuple[str, ...] = field(default=(), kw_only=True)
-    """The first keys that only this host holds, after a rollback by hand or of an urgent write."""
-    holds_templates: bool = field(default=False, kw_only=True)
-    """Its deployed templates are stopped, so ``template`` names its last good ones."""
-    released: tuple[str, ...] = field(default=(), kw_only=True)
-    """The parts whose waiting writes pass their tests now."""
-    dead_parts: tuple[str, ...] = field(default=(), kw_only=True)
-    """Those of the parts in ``Guidance.tests`` whose last good targets accept no connection."""
-
-    # Its settings
-    is_v2: bool = False
-    """It reads its keys through the v2 API, whose revisions are not those of the group's records."""
+    """The store's keys as its latest pass has seen them, by subtree id. They have no name in the v2 API."""
+    hidden: tuple[str, ...] = ()
+    """The first keys of the candidate that a later layer overrides, so that this host cannot test them."""
+    patterns: tuple[PartPattern, ...] = ()
+    """The patterns of the resource's parts."""
+    templates: tuple[str, ...] = ()
+    """The name of its deployed templates, followed by that of the stable ones if those are others."""
     policy: Rollout = field(default_factory=Rollout)
 
-    # Set by the reader, and never stored
-    is_ahead_of_store: bool = False
-    """The store was restored, and the host still has the keys from before that."""
+    # What it runs
+    bundle: int = 0
+    """The number of the ``GroupLog`` that ``state`` is about; 0 until one has its subtrees and templates."""
+    running: int | None = None
+    """The number of the newest bundle whose files it has; 0 for other files, and None without files."""
+    since: int = 0
+    """The number of the latest bundle that gives it other files than the one before.
+
+    It is 0 while the agent has seen only one bundle, and 1 if all that it has seen give the same files.
+    """
+    left_out: tuple[str, ...] = ()
+    """The first keys that only this host holds, after a rollback by hand or of an urgent write."""
+    is_quiet: bool = False
+    """It may have read newer keys and bundles that need no rollout. It names those late, or on request."""
+
+    # What has gone wrong
+    error: str = ""
+    """Why it refuses its bundle, or which service is down."""
+    refusal: Refusal = Refusal()
+    restore_error: str = field(default="", metadata=stored_as("stuck"))
+    """Why it cannot return to the stable bundle."""
+    released: tuple[str, ...] = ()
+    """The parts whose waiting writes pass their tests now."""
+    health: ServiceHealth = ServiceHealth()
+    is_v2: bool = False
+    """It reads its keys through the v2 API, which has no history. Such a resource has no bundles."""
 
     @property
-    def held_revision(self) -> int:
-        """The revision of the ``HeldParts`` that the host has read."""
-        return next(iter(self.subtrees.values()), Version()).held
+    def template(self) -> str:
+        """The name of its deployed templates; see ``template_names.py``."""
+        return self.templates[0] if self.templates else ""
 
     @property
-    def last_effective_write(self) -> int:
-        """The revision of the last write that has changed a file of the host."""
-        return max((version.since for version in self.subtrees.values()), default=0)
-
-    @property
-    def has_all_keys(self) -> bool:
-        """Whether ``keys`` is known to be complete, in a status that was read from the store."""
-        return len(self.keys) < MOST_NAMES or bool(self.key_list)
+    def is_ahead_of_store(self) -> bool:
+        """Whether the store was restored, and the host still has the keys from before that."""
+        return self.state == HostState.STARTING and bool(self.error)
 
 
 @dataclass(frozen=True, slots=True)
 class Exposure:
-    """A member has run a version other than the last good one.
+    """A member has run a candidate.
 
-    The record has no lease, so a host that the change has killed still counts. ``ticket``, ``rollout``,
-    ``change`` and ``template`` are those of its latest attempt, or later templates that give the same files.
+    The record has no lease, so a host that the change has killed still counts. ``ticket``, ``rollout`` and
+    ``bundle`` are those of its latest attempt.
     """
 
     host: str = "?"
     ticket: int = 0
     rollout: int = 0
-    change: str = ""
-    template: str = ""
+    bundle: int = 0
     is_baking: bool = False
     """Its latest attempt has no result yet."""
     has_baked: bool = False
     """This attempt or an earlier one stayed healthy to the end, and the host has not gone back since."""
-
-    @classmethod
-    def begin_bake(cls, host: str, grant: Grant, status: HostStatus, *, has_baked: bool) -> Exposure:
-        """Return the record of a host that is about to use the grant for its present version."""
-        return cls(
-            host=host,
-            ticket=grant.ticket,
-            rollout=grant.rollout,
-            change=status.change,
-            template=status.template,
-            is_baking=True,
-            has_baked=has_baked,
-        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -370,24 +307,32 @@ class Slot:
 
 @dataclass(frozen=True, slots=True)
 class HostFailure:
-    """A host has rolled back the version that ``change`` and ``template`` name."""
+    """A host has rolled back the files of a bundle."""
 
     host: str = "?"
     resource: str = ""
     revision: int = 0
-    change: str = ""
+    bundle: int = 0
     error: str = ""
     at: float = 0.0
     retries: bool = False
     """The host is not sure that the change is to blame, and will ask to try it again."""
     rollout: int = 0
+    writes: tuple[int, ...] = ()
+    """The revisions of the writes that were new to the host."""
     template: str = ""
+    """The name of the templates, if they were new to the host."""
+    parts: tuple[str, ...] = ()
+    """The parts whose health checks have failed."""
     is_late: bool = field(default=False, kw_only=True)
     """The service had passed its bake time. The host may then no longer know ``rollout``."""
     old_files_fail: bool = field(default=False, kw_only=True)
     """The service fails with the old value too, so the cause may lie elsewhere."""
-    blamed: tuple[HeldPart, ...] = field(default=(), kw_only=True)
-    """The parts that have caused it, if the host can tell."""
+
+    def names(self, write: Change) -> bool:
+        """Whether a logged write or deployment was new to the host."""
+        templates = getattr(write, "templates", ())
+        return self.template in templates if templates else write.revision in self.writes
 
 
 # --- written by the coordinator, or by operators ---
@@ -405,7 +350,6 @@ class Halt:
     host: str = ""
     resource: str = ""
     revision: int = 0
-    change: str = ""
     ranges: tuple[str, ...] = ()
     """The roots of the resource's subtrees."""
     error: str = ""
@@ -453,16 +397,12 @@ class RolloutRequest:
     """For a promotion: go on with the last stage."""
     to: int | None = None
     """For an undo: take back all rollouts after this one. None: the changes of ``rollout``."""
-    keys: tuple[str, ...] = ()
-    """For an undo: all keys that those rollouts have changed, if they are known."""
     is_whole: bool = False
     """For an undo with ``to``: it extends to other resources, as one without ``to`` always does."""
     is_now: bool = field(default=False, kw_only=True)
     """For a promotion: all hosts change at once, without a bake time."""
-    suspects: tuple[int, ...] = field(default=(), kw_only=True)
-    """For an undo: the revisions at fault, if the later changes only go back with them."""
     cause: str = field(default="", kw_only=True)
-    """With ``suspects``: their error."""
+    """For an undo after a late failure: its error."""
     is_forced: bool = field(default=False, kw_only=True)
     """For an undo: hosts go back although the old values fail their probes."""
 
@@ -488,12 +428,8 @@ class Force:
     """Lets the hosts apply a change although its probes fail. It stays, for hosts that come later."""
 
     by: str = ""
-    changes: tuple[str, ...] = ()
-    """The ``change`` of each host's status at that time."""
     targets: tuple[str, ...] = ()
-    """The ``waits_for`` of those that waited."""
-    is_of_held_parts: bool = field(default=False, kw_only=True)
-    """No host had named a version with those parts yet, so ``changes`` does not apply."""
+    """The ``waits_for`` of the hosts that waited. A write after this record ends it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -513,17 +449,14 @@ class Grant:
     """The bake time if no service is restarted."""
     halt: int = 0
     """The revision of a halt that the host may ignore."""
-    last_good: int = 0
-    """If not 0, the host does not run the last good state, and must read it again. The value is the revision
-    of that state's latest change, so that each such change wakes the host."""
     is_undo: bool = False
-    """The host must return to the last good state even if it is exposed."""
+    """The host must return to the stable bundle even if it is exposed."""
     is_retry: bool = field(default=False, kw_only=True)
     """The host is to try the version that it refuses once more."""
     on_failure: str = field(default="", kw_only=True)
     """With a GO: that setting, as it is in force."""
     undo: RolloutRequest | None = field(default=None, kw_only=True)
-    """With ``is_undo``: a person's request, without its keys."""
+    """With ``is_undo``: a person's request."""
 
     @property
     def has_slot(self) -> bool:
@@ -531,12 +464,11 @@ class Grant:
         return self.verdict != GrantVerdict.WAIT
 
     def deferred(self, notice: WaitNotice | None) -> Grant:
-        """Return a grant that tells the host to wait, with the same news of the last good state."""
+        """Return a grant that tells the host to wait, and keeps the order to go back."""
         return Grant(
             ticket=self.ticket,
             reason=notice.text if notice else "",
             reason_code=notice.reason if notice else "",
-            last_good=self.last_good,
             is_undo=self.is_undo,
             undo=self.undo,
         )
@@ -544,22 +476,14 @@ class Grant:
 
 @dataclass(frozen=True, slots=True)
 class Guidance:
-    """Which keys of a resource a member is to take, to test and to report."""
+    """What a member is to read, to test and to report about a resource."""
 
-    up_to: int = 0
-    """If not 0, staged keys that were written after this revision wait for the next rollout."""
-    phase: str = ""
-    """With ``up_to``: the ``RolloutPhase`` of the open rollout. An undo counts as halted."""
+    bundle: int = 0
+    """If not 0, the number of a ``GroupLog`` that the member has yet to read."""
     refresh: int = 0
     """If not 0, a quiet member is to write its status. Each request has a higher number."""
-    held: int = 0
-    """If not 0, the revision of ``HeldParts`` that the member has yet to read."""
-    blamed: tuple[HeldPart, ...] = ()
-    """The parts that have stopped the open rollout, with their first keys."""
     tests: tuple[str, ...] = ()
-    """The held and blamed parts that this member is to test from time to time."""
-    steady: tuple[str, ...] = ()
-    """Keys that a program kept writing before the rollout stopped. A host that baked has not seen that."""
+    """The held parts that this member is to test from time to time."""
     promotion: int = 0
     """If not 0, the revision of a request for a promotion, which waits for this member's health checks."""
     watches_health: bool = False
@@ -579,32 +503,3 @@ class Assignment(SparseRecord):
     protocol: int = 0
     guidance: Mapping[str, Guidance] = field(default_factory=dict, kw_only=True)
     """The guidance for each resource that needs any."""
-
-
-@dataclass(frozen=True, slots=True)
-class LastGood:
-    """The last good version of a subtree or of a host's templates, and the versions before it."""
-
-    version: Version = Version()
-    rollout: int = 0
-    before: Version = Version()
-    older: tuple[Version, ...] = ()
-
-    @classmethod
-    def of(cls, versions: Sequence[Version]) -> LastGood:
-        """Return the record of these versions, newest first. Those beyond ``UNDO_DEPTH`` are dropped."""
-        return cls(
-            version=versions[0],
-            rollout=versions[0].rollout,
-            before=versions[1] if len(versions) > 1 else Version(),
-            older=tuple(versions[2 : 1 + UNDO_DEPTH]),
-        )
-
-    def versions(self, subtree_id: str) -> tuple[Version, ...]:
-        """Return the versions, newest first. Those that name no subtree get the one of the record's key."""
-        versions = []
-        for version in (replace(self.version, rollout=self.rollout), self.before, *self.older):
-            if not version.name:
-                break
-            versions.append(replace(version, subtree=version.subtree or subtree_id))
-        return tuple(versions)

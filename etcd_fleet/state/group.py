@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, TypeVar
 from urllib.parse import unquote
 
 from etcd_client import KeyValue
 from etcd_fleet.protocol.codec import load
-from etcd_fleet.protocol.codes import HostState
+from etcd_fleet.protocol.group_log import Base, GroupLog, unpack
 from etcd_fleet.protocol.group_policy import GroupPolicy
 from etcd_fleet.protocol.key_lists import completed
-from etcd_fleet.protocol.parts import HeldParts, load_held
+from etcd_fleet.protocol.parts import HeldParts
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
@@ -24,7 +24,6 @@ from etcd_fleet.protocol.records import (
     Halt,
     HostFailure,
     HostStatus,
-    LastGood,
     Member,
     RolloutRequest,
     SettingsInForce,
@@ -33,7 +32,6 @@ from etcd_fleet.protocol.records import (
     load_halt,
 )
 from etcd_fleet.protocol.subtrees import root_of
-from etcd_fleet.protocol.template_names import is_templates_root, templates_root
 
 K = TypeVar("K")
 T = TypeVar("T")
@@ -50,10 +48,11 @@ class ResourceState:
     """The record of each exposed member, living or dead."""
     failures: dict[str, HostFailure] = field(default_factory=dict)
     """The rollbacks, by host and not by member."""
-    last_good: dict[str, tuple[Version, ...]] = field(default_factory=dict)
-    """For each root its last good version, followed by the earlier ones. No tuple is empty."""
-    last_good_revision: int = 0
-    """The revision of the latest change of ``last_good``."""
+    log: GroupLog = field(default_factory=GroupLog)
+    bases: dict[str, Base] = field(default_factory=dict)
+    """The base of each subtree that the log covers, by root."""
+    earlier_records: dict[str, bytes] = field(default_factory=dict)
+    """The last good state and the holds of an earlier release, by key, until ``migration.py`` has run."""
     progress: Progress = field(default_factory=Progress)
     """The latest rollout."""
     history: dict[str, bytes] = field(default_factory=dict)
@@ -63,8 +62,6 @@ class ResourceState:
     undo: RolloutRequest | None = None
     promotion: RolloutRequest | None = None
     settings: SettingsInForce | None = None
-    held: HeldParts = field(default_factory=HeldParts)
-    held_revision: int = 0
     release: RolloutRequest | None = None
 
     def rollouts(self) -> list[Progress]:
@@ -73,39 +70,26 @@ class ResourceState:
         by_number = {rollout.number: rollout for rollout in (*ended, self.progress) if rollout.number}
         return [by_number[number] for number in sorted(by_number)]
 
-    def good_version(self, root: str) -> Version:
-        """Return the last good version of a root; one without a name if there is none."""
-        return self.last_good[root][0] if root in self.last_good else Version()
+    @property
+    def held(self) -> HeldParts:
+        """The holds that are not those of the open rollout, which has its own in ``blamed``."""
+        others = (part for part in self.log.whole_holds if part not in self.progress.blamed)
+        return HeldParts(tuple(others), self.log.patterns)
 
-    def good_name(self, root: str) -> str:
-        """Return the name of a root's last good version, or ""."""
-        return self.last_good[root][0].name if root in self.last_good else ""
+    def roots_of(self, member: str) -> frozenset[str]:
+        """Return the roots of the subtrees that a member reads."""
+        return frozenset(map(root_of, self.statuses[member].subtrees))
 
-    def good_template(self, member: str) -> str:
-        """Return the name of a member's last good templates, or ""."""
-        return self.good_name(templates_root(member))
-
-    def has_last_good_for(self, member: str) -> bool:
-        """Whether any part of what the member runs has a last good version."""
-        return not self.last_good.keys().isdisjoint(self.statuses[member].applied)
-
-    def is_off_last_good(self, member: str) -> bool:
-        """Whether the member runs another version of any root that has a last good one."""
+    def due_for(self, member: str) -> int:
+        """Return the number of the latest bundle that may have changed a member's files."""
         status = self.statuses[member]
-        applied = status.applied
-        if status.is_quiet and status.state == HostState.DONE and not status.error:
-            present = {root_of(subtree_id): version.name for subtree_id, version in status.subtrees.items()}
-            # It has those files already. Its answer would name a newer heartbeat, and so on without end.
-            if all(self.good_name(root) == name for root, name in present.items()):
-                applied = {**applied, **present}
-        return any(self.good_name(root) not in ("", name) for root, name in applied.items())
+        return 0 if status.is_v2 else max(1, self.log.due_for(self.roots_of(member), status.template))
 
-    def versions_after_undo(self, root: str, to: int) -> tuple[Version, ...]:
-        """Return a root's versions without those of the rollouts after ``to``. The oldest always stays."""
-        versions = self.last_good[root]
-        while len(versions) > 1 and versions[0].rollout > to:
-            versions = versions[1:]
-        return versions
+
+def with_holds(progress: Progress, log: GroupLog) -> Progress:
+    """Return a rollout with the holds of its writes, if it is open."""
+    blamed = tuple(part for part in log.whole_holds if progress.is_open and part.rollout == progress.number)
+    return replace(progress, blamed=blamed, patterns=log.patterns if blamed else ())
 
 
 class Group:
@@ -171,32 +155,9 @@ class Group:
         statuses = self.resources[resource].statuses
         return {member: status for member, status in statuses.items() if member in self.members}
 
-    def has_quiet_member(self, resource: str) -> bool:
-        """Whether a living member may have read keys of the resource that its status does not name."""
-        return any(status.is_quiet for status in self.living(resource).values())
-
     def living_hosts(self) -> set[str]:
         """Return the hosts of all members."""
         return {member.host for member in self.members.values()}
-
-    def latest_versions(self, resource: str) -> dict[str, Version]:
-        """Return the newest version of each subtree that the records show, by subtree id.
-
-        The last good state and the open rollout count too, because the host that read a version may be gone.
-        """
-        state = self.resources[resource]
-        latest = {}
-        for root, versions in state.last_good.items():
-            if not is_templates_root(root):
-                latest[versions[0].subtree] = versions[0]
-        if state.progress.is_open:
-            latest.update(state.progress.targets)
-        for status in self.living(resource).values():
-            for subtree_id, version in status.subtrees.items():
-                is_newer = subtree_id not in latest or version.recency > latest[subtree_id].recency
-                if version.name and is_newer:
-                    latest[subtree_id] = version
-        return latest
 
     def take(self, kv: KeyValue, *, is_deleted: bool = False) -> None:
         """Apply a put or a deletion of one key. Keys of unknown kinds are ignored."""
@@ -227,23 +188,27 @@ class Group:
                 self.protocol = int(value) if value and value.isdigit() else 0
                 self.changed.update(self.resources)
             case parts:
-                self._take_of_resource(parts, value, kv.mod_revision)
+                self._take_of_resource(key, parts, value, kv.mod_revision)
 
-    def _take_of_resource(self, parts: list[str], value: bytes | None, revision: int) -> None:
+    def _take_of_resource(self, key: str, parts: list[str], value: bytes | None, revision: int) -> None:
         """Apply the change of a key ``KIND/RESOURCE/...``. A value of None is a deletion."""
         match parts:
             case ["position", resource, member]:
-                state, status = self._touch(resource), _parsed_status(value, revision)
-                _set_or_remove(state.statuses, member, status and completed(status, state.key_lists))
+                _set_or_remove(self._touch(resource).statuses, member, _parsed_status(value, revision))
             case ["exposed", resource, member]:
                 _set_or_remove(self._touch(resource).exposures, member, _parsed(Exposure, value))
             case ["failed", resource, host]:
                 _set_or_remove(self._touch(resource).failures, host, _parsed(HostFailure, value))
-            case ["good", resource, subtree_id]:
-                _take_last_good(self._touch(resource), subtree_id, value, revision)
+            case ["log", resource]:
+                state = self._touch(resource)
+                state.log = unpack(GroupLog, value or b"")
+                state.progress = with_holds(state.progress, state.log)
+            case ["base", resource, root]:
+                _set_or_remove(self._touch(resource).bases, root, unpack(Base, value) if value else None)
             case ["state", resource]:
                 state = self._touch(resource)
                 state.progress = completed(_parsed(Progress, value) or Progress(), state.key_lists)
+                state.progress = with_holds(state.progress, state.log) if state.log.number else state.progress
             case ["keys", resource, name]:
                 _set_or_remove(self.resources[resource].key_lists, name, value)
             case ["history", resource, number]:
@@ -256,35 +221,13 @@ class Group:
                 self._touch(resource).promotion = _parsed(RolloutRequest, value)
             case ["promote", resource, "release"]:
                 self._touch(resource).release = _parsed(RolloutRequest, value)
-            case ["held", resource]:
-                state = self._touch(resource)
-                state.held = load_held(value or b"")
-                state.held_revision = 0 if value is None else revision
+            case ["good", resource, _] | ["held", resource]:
+                _set_or_remove(self._touch(resource).earlier_records, key, value)
 
     def _touch(self, resource: str) -> ResourceState:
         """Mark a resource for the coordinator's next decision, and return its records."""
         self.changed.add(resource)
         return self.resources[resource]
-
-
-def _take_last_good(state: ResourceState, subtree_id: str, value: bytes | None, revision: int) -> None:
-    """Apply the change of a record of the last good state.
-
-    A subtree's id changes with the resource file, and the record then moves to another key. So the latest put
-    for a root counts, and the deletion of its former key does not.
-    """
-    root = root_of(subtree_id)
-    state.last_good_revision = revision
-    if versions := _parsed_versions(subtree_id, value or b""):
-        state.last_good[root] = versions
-    elif state.good_version(root).subtree == subtree_id:
-        state.last_good.pop(root, None)
-
-
-@lru_cache(maxsize=256)
-def _parsed_versions(subtree_id: str, value: bytes) -> tuple[Version, ...]:
-    """Return the versions in a ``LastGood`` record, newest first."""
-    return load(LastGood, value).versions(subtree_id)
 
 
 @lru_cache(maxsize=256)
@@ -296,19 +239,18 @@ def _parsed(kind: type, value: bytes | None) -> Any:
 def _parsed_status(value: bytes | None, revision: int) -> HostStatus | None:
     """Return the status that a member has written at this revision; None for a deleted key.
 
-    After a restore, a host still has keys of revisions that the store has not reached. They would outrank
-    each new change, so the host counts as one that has not read its keys yet.
+    After a restore, a host still has keys of revisions that the store has not reached. So it
+    counts as one that has not read its keys yet.
     """
     status: HostStatus | None = _parsed(HostStatus, value)
     if status is None:
         return None
-    if not status.is_v2 and any(version.recency[0] > revision for version in status.subtrees.values()):
+    if not status.is_v2 and any(version.revision > revision for version in status.subtrees.values()):
         return HostStatus(
             ticket=status.ticket,
             subtrees=dict.fromkeys(status.subtrees, Version()),
             error=_RESTORED,
             policy=status.policy,
-            is_ahead_of_store=True,
         )
     return status
 

@@ -11,8 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, is_leased, revisions_of
-from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.subtrees import is_urgent, is_urgent_if_leased, root_of, subtree_of, within
+from etcd_fleet.protocol.subtrees import is_urgent, is_urgent_if_leased
 
 ReadHistory = Callable[[int], Entries | None]
 """Returns the keys at a revision; None if the revision has been compacted."""
@@ -36,13 +35,11 @@ def with_urgent_changes(
     new: KeysAt,
     patterns: tuple[str, ...],
     read: ReadHistory,
-    rollout: Progress | None = None,
 ) -> Entries:
     """Return the keys ``old`` after those transactions up to ``new`` that changed only urgent keys.
 
     A lease does not make a key urgent if ``old`` has it as a setting, without a lease.
     ``seen`` is what the store had at the old revision; ``old`` may lack staged changes of that time.
-    ``rollout`` is the open rollout that leads away from ``old``, if any; it helps after a compaction.
     """
     entries = dict(old.entries)
 
@@ -54,7 +51,7 @@ def with_urgent_changes(
     if not patterns or not _Interval(old, seen, new, is_urgent_change).urgent_changes:
         return entries
     for interval in _intervals(old, seen, new, is_urgent_change, read):
-        for key in _independent_changes(interval, entries, rollout):
+        for key in _independent_changes(interval, entries):
             entries.pop(key, None)
             if key in interval.end.entries:
                 entries[key] = interval.end.entries[key]
@@ -119,16 +116,13 @@ def _intervals(
             ends.append(KeysAt(cut, entries))
 
 
-def _independent_changes(interval: _Interval, earlier: Entries, rollout: Progress | None) -> list[str]:
+def _independent_changes(interval: _Interval, earlier: Entries) -> list[str]:
     """Return the urgent keys that have changed in the interval, and not together with a staged key."""
     if not interval.staged_changes:
         return interval.urgent_changes
     if interval.end.revision <= interval.start + 1:
         return []  # It is one transaction.
-    # The history is compacted. But hosts have seen it, and the rollout lists what they held back.
-    if rollout is not None and _lists_all_changes(rollout, interval):
-        return sorted(set(interval.urgent_changes) - set(rollout.keys))
-    # Only a lease or a later revision still shows that a key has changed by itself.
+    # The history is compacted. Only a lease or a later revision still shows that a key has changed by itself.
     last_staged = interval.last_possible_staged_change()
     staged_puts = {interval.at_end.get(key) for key in interval.staged_changes}
     return [
@@ -137,14 +131,3 @@ def _independent_changes(interval: _Interval, earlier: Entries, rollout: Progres
         if (is_leased(key, interval.end.entries, earlier) and interval.at_end.get(key, 0) not in staged_puts)
         or interval.at_end.get(key, 0) > last_staged
     ]
-
-
-def _lists_all_changes(rollout: Progress, interval: _Interval) -> bool:
-    """Whether the rollout carries exactly the interval's staged changes, and its list of keys is complete."""
-    roots = [
-        root_of(subtree_id)
-        for subtree_id, target in rollout.targets.items()
-        if subtree_of(subtree_id).version(interval.end.entries).name == target.name
-    ]
-    changes = dict.fromkeys(interval.staged_changes)
-    return rollout.has_all_keys and within(changes, roots) == changes

@@ -127,6 +127,11 @@ class Turns(AbstractContextManager):
     def __exit__(self, *_):
         return None
 
+    def acquire(self):
+        return True
+
+    release = acquire
+
     def set(self):
         self.host.tick_at = 0.0
 
@@ -143,6 +148,7 @@ class SteppedGate(FleetGate):
         super().__init__(host.config, host.client, host.wake, host.disks.get)
         self.host, self._member = host, host.member
         self._lock = self._tick_needed = Turns(host)
+        self._sleep, self._tell_coordinator = host._pause, host._tell_coordinator
 
     def _start_threads(self):
         return None

@@ -7,6 +7,9 @@ import json
 import math
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
+
+from greenlet import getcurrent, greenlet
 
 from etcd_agent.errors import CheckError, HealthError, ProbeError, StoreError
 from etcd_agent.model import settings
@@ -27,6 +30,7 @@ from etcd_agent.model.results import (
 from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.coordinator.driver import Coordinator
 from etcd_agent.rollout.host.membership import Membership
+from etcd_agent.rollout.host.reconciler import Surroundings
 from etcd_client import EtcdError, WatchBatch, ops
 from etcd_fleet.operator import actions, held
 from etcd_fleet.operator.actions import halt_group
@@ -187,7 +191,7 @@ class Host:
 
     def lose_store(self, accepted_after_s):
         self.coordinator, self.events = None, 0
-        self.member.distrust_store()
+        self.member.distrust_store(is_replaced=True)
         self.accepts_at = self.away_until = self.world.now + accepted_after_s
 
     @property
@@ -270,7 +274,6 @@ class Host:
                 or self.accepts_at
             ):
                 self.snapshots[resource.name] = Snapshot(1, store.revision, entries)
-                self.member.notice(resource.name)
                 self.wake(resource.name)
         self.accepts_at = 0.0
 
@@ -282,7 +285,7 @@ class Host:
             coordinator = self.coordinator
             if coordinator is None or self.client.is_cut:
                 return
-            if coordinator.revision == store.revision and world.now < self.renews_at:
+            if coordinator.revision == store.revision and world.now < self.renews_at and not coordinator.noticed:
                 return
             coordinator.lease.keep_alive_once()
             self.renews_at = world.now + TTL_S / 2
@@ -302,18 +305,36 @@ class Host:
     def _pass(self, resource, snapshot):
         name = resource.name
         resource = replace(resource, sources=(("main", self.template),))
-        steps = self.member.begin_pass(resource, has_keys=True).run_pass(
-            resource, snapshot, self.disks[name].observe, False
-        )
-        result = None
+        agent = Surroundings(self.disks[name].observe, self._run_step, partial(self._tell_coordinator, name), self._pause)
+        running = greenlet(self.member.begin_pass(resource).run_pass)
+        result = running.switch(resource, snapshot, agent, False)
+        while not running.dead:
+            yield
+            result = running.switch()
+        with suppress(EtcdError):
+            self.member.end_pass(name)
+        self._schedule(name, result)
+
+    def _run_step(self, step):
+        waits = self._apply(step)
         try:
             while True:
-                result = yield from self._apply(steps.send(result))
+                next(waits)
+                getcurrent().parent.switch()
         except StopIteration as end:
-            result = end.value
-        with suppress(EtcdError):
-            self.member.end_pass(name, has_keys=True)
-        self._schedule(name, result)
+            return end.value
+
+    def _tell_coordinator(self, name, through_store):
+        if through_store:
+            self.member.tracked[name].publisher.is_urgent = True
+            self.member.flush()
+        elif self.coordinator is not None:
+            self.coordinator.noticed.add(name)
+
+    def _pause(self, seconds):
+        """The gate's longest pause lets the world take a step. The others are too short for that."""
+        if seconds > 0.1 and self._is_prompt():
+            getcurrent().parent.switch()
 
     def _schedule(self, name, result):
         """Plan the next pass after this result, as the scheduler does."""
@@ -339,6 +360,9 @@ class Host:
         for _ in range(self.world.rendering_steps):
             self.tick_at = 0.0  # The gate's thread writes the status meanwhile.
             yield
+        if step.only_renders:
+            keys = {key: each.value.decode() for key, each in snapshot.entries.items()}
+            return PassOutcome(PLANNED, 0, hash=repr(render(name, self.name, step.resource.sources[0][1], keys)))
         if step.is_dry_run:
             files = render(
                 name, self.name, "", {key: each.value.decode() for key, each in snapshot.entries.items()}
@@ -369,7 +393,7 @@ class Host:
             if isinstance(error := self.world.probe(self, files), CheckError):
                 return error
             if error and not self._is_forced(name, error.targets):
-                turn = None if records.status.waits_for else (yield from self._acquire(name, 0, claims=False))
+                turn = None if records.status.refusal.waits_for else (yield from self._acquire(name, 0, claims=False))
                 return turn or error
         if is_gated and (refusal := (yield from self._acquire(name, snapshot.revision))):
             return refusal

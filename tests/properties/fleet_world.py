@@ -15,7 +15,6 @@ from functools import partial
 from itertools import groupby
 
 from etcd_agent.model.settings import Rollout, Wave
-from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_client import compare, ops
 from etcd_client.internal_keys import RETRIES
 from etcd_fleet.protocol.group_policy import SETTINGS, GroupPolicy
@@ -142,7 +141,6 @@ class World:
             name: StopsOracle(partial(self.part_of, name), DELAY_S, bake_s) for name in self.resources
         }
         self.writes_told, self.numbers, self.has_undone = 0, {}, False
-        self.has_new_resource_file = False
 
     def part_of(self, resource, key):
         name = key[key.find("/app/") :]  # in any layer
@@ -160,8 +158,6 @@ class World:
                 oracle.retried(retried)
                 urgent = URGENT if resource == "app" else URGENT[:1]  # Only "app" lists its servers.
                 is_urgent = all(key.startswith((*urgent, "/app/leader")) for key in values)
-                is_switched_off = KnownVersions.has_parts is False  # as with the v2 API
-                oracle.cannot_leave_out = is_switched_off or self.has_new_resource_file
                 oracle.wrote(values, is_urgent=is_urgent)
                 self.numbers[revision] = oracle.count
 
@@ -287,7 +283,6 @@ class World:
             self.operator.retry_held()
         assert not self.lacking(self.keys, self.living), f"a good change does not arrive: {self.operator}"
         assert self.operator.is_applied(), f"the status does not admit success: {self.operator}"
-        self.has_new_resource_file = False
         for oracle in self.oracles.values():
             oracle.settled(self.keys)
 
@@ -350,8 +345,6 @@ class World:
     def edit_urgent(self):
         """An edit of the resource file that changes no file."""
         urgent = (*URGENT, f"/app/{self.unique('later')}")
-        self.tell_writes()
-        self.has_new_resource_file = True
         for host in self.living:
             host.configure(urgent)
             self.run(self.random.choice((0, 1)))

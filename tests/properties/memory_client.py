@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import operator
 from base64 import b64decode
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
 
 from etcd_client import (
@@ -40,6 +40,7 @@ class MemoryStore:
         self.compacted = 0
         self.history: list[Event] = []  # of the keys outside of /_
         self._sorted: list[bytes] | None = None
+        self._past: dict[int, tuple] = {}
         self.keys: dict[bytes, KeyValue] = {}
         self.log: list[WatchBatch] = [WatchBatch(0, (), 1), WatchBatch(1, (), 1)]  # by revision
         self.leases: dict[int, float] = {}
@@ -59,7 +60,7 @@ class MemoryStore:
         self.keys, self.log, leases, self.compacted = backup
         self.revision, self.leases = self.log[-1].revision, dict.fromkeys(leases, self.now + ttl_s)
         self.history = [each for each in self.history if each.kv.mod_revision <= self.revision]
-        self._sorted = None
+        self._sorted, self._past = None, {}
 
     def revoke(self, lease):
         del self.leases[lease]
@@ -117,6 +118,13 @@ class MemoryStore:
         del self.keys[key]
         self._events.append(Event(EventKind.DELETE, KeyValue(key, b"", 0, self.revision + 1, 0)))
 
+    def _keys_at(self, revision):
+        count = bisect_right(self.history, revision, key=lambda event: event.kv.mod_revision)
+        if count not in self._past:
+            keys = {each.kv.key: each.kv if each.kind is EventKind.PUT else None for each in self.history[:count]}
+            self._past[count] = keys, sorted(keys)
+        return self._past[count]
+
     def _request_range(self, body):
         keys, revision = self.keys, int(body.get("revision", 0))
         if revision:
@@ -124,15 +132,12 @@ class MemoryStore:
                 raise Compacted("etcdserver: mvcc: required revision has been compacted")
             if revision > self.revision:
                 raise OutOfRange("etcdserver: mvcc: required revision is a future revision")
-            keys = {}
-            for event in self.history:
-                if event.kv.mod_revision <= revision:
-                    keys[event.kv.key] = event.kv if event.kind is EventKind.PUT else None
+            keys, past_names = self._keys_at(revision)
         start = b64decode(body["key"])
         if "range_end" in body:
             end = b64decode(body["range_end"])
             self._sorted = self._sorted or sorted(self.keys)
-            names = sorted(keys) if revision else self._sorted
+            names = past_names if revision else self._sorted
             kvs = [keys.get(key) for key in names[bisect_left(names, start) : bisect_left(names, end)]]
         else:
             kvs = [keys.get(start)]

@@ -45,7 +45,6 @@ class StopsOracle:
         self.first_run = {}  # of each value: the host, and when
         self.started = set()  # refused values whose servers work by now
         self.count = 0
-        self.cannot_leave_out = False
 
     # --- what it is told ----------------------------------------------------------------------------------
 
@@ -57,9 +56,6 @@ class StopsOracle:
         self.count += 1
         parts = set(map(self.part_of, changed))
         write = Write(self.count, changed, is_urgent, parts, set(changed))
-        for earlier in set(self.writes.values()):
-            # The manual names the changes that a group sends out again with the next write.
-            earlier.chances += self.cannot_leave_out
         for key, value in changed.items():
             if key in self.writes:
                 del self.writes[key].values[key]

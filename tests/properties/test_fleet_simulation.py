@@ -13,20 +13,19 @@ from etcd_agent.model.settings import Rollout, Wave
 from etcd_agent.rollout.coordinator import driver
 from etcd_agent.rollout.coordinator.rules import (
     advice,
-    blame,
+    candidates,
     extra_canary,
     failures,
     guidance,
-    held_parts,
     late_failures,
     repairs,
+    stops,
     undo,
+    writes,
 )
 from etcd_agent.rollout.coordinator.rules.admission import Admission
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of
-from etcd_agent.rollout.host.intake import Intake
-from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.quiet import StatusPace
 from etcd_client import ops
@@ -34,11 +33,9 @@ from etcd_fleet.operator.errors import KeysNotRestored
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.restore_keys import plan_restore
 from etcd_fleet.operator.undo import plan_undo
-from etcd_fleet.protocol import holds
 from etcd_fleet.protocol.group_policy import GroupPolicy
 from etcd_fleet.protocol.subtrees import split_urgent
-from etcd_fleet.state.group import ResourceState
-from etcd_fleet.state.last_good import LastGoodStore
+from etcd_fleet.state.values import ValueStore
 from tests.properties import fleet_host, fleet_parts, fleet_programs
 from tests.properties.fleet_failures import simulate_failures
 from tests.properties.fleet_stops import release_written_parts, stopped_values_stay_stopped
@@ -52,25 +49,11 @@ RARE_SEEDS = (4891, 4932, 4973)
 """A held key with several transactions in one rollout; a write for one exposed host during a pause; a
 deployment to a host that has no files yet."""
 RESTARTS_AT_A_RETRY = (504, 966)
-KNOWN_FAULTS = {
-    # All living hosts run a value whose rollout has not ended. Its key is then held, and goes further back.
-    (simulate, 42): "does not run the last good state",
-    (fleet_programs.failovers_come_at_any_time, 2): "does not run the last good state",
-}
-"""What groups get wrong as long as they do not run bundles: the story, its seed, and the oracle's finding."""
-
-
-def play(story, seed):
-    if finding := KNOWN_FAULTS.get((story, seed)):
-        with pytest.raises(AssertionError, match=finding):
-            story(seed)
-        pytest.xfail(finding)
-    story(seed)
 
 
 @pytest.mark.parametrize("seed", sorted({*range(FIRST_SEED, FIRST_SEED + SEEDS), *RARE_SEEDS}))
 def test_the_guarantees_hold(seed: int) -> None:
-    play(simulate_team if seed % 5 == 4 else simulate, seed)
+    (simulate_team if seed % 5 == 4 else simulate)(seed)
 
 
 @pytest.mark.parametrize("seed", sorted({*range(SEEDS // 4), *RESTARTS_AT_A_RETRY}))
@@ -91,14 +74,10 @@ def all_urgent_keys(old, seen, new, patterns, *_):
 BUGS = {
     "too many hosts at once": (driver, "assignments_of", one_slot_more),
     "exposed beyond": (Admission, "choose", lambda admission: admission._tally.ready),
-    "no files|not back|the undone value": (LastGoodStore, "_read_copy", lambda *_: None),
+    "no files|not back|the undone value": (ValueStore, "copies", lambda *_: ()),
     "torn": (version, "with_urgent_changes", all_urgent_keys),
     "urgent keys have not arrived": (version, "with_urgent_changes", lambda old, *_: old.entries),
-    "not back after the undo": (
-        ResourceState,
-        "versions_after_undo",
-        lambda state, root, to: state.last_good[root],
-    ),
+    "not back after the undo": (undo, "_take_back", lambda *_: None),
     "exit status 0": (fleet_host, "find_doubts", lambda *_: ()),
 }
 
@@ -132,7 +111,7 @@ def test_a_team_misses_each_of_its_rules(module, rule, finding, monkeypatch):
 @pytest.mark.parametrize(
     ("owner", "rule", "replacement", "finding"),
     [
-        (late_failures, "undo_latest", lambda *_: None, "which has failed wherever it ran"),
+        (late_failures, "request_undo", lambda *_: None, "which has failed wherever it ran"),
         (OwnRecords, "note_late_rollback", lambda *_: None, "which has failed wherever it ran"),
         (failures, "has_rollout_failed", lambda *_: False, "which has failed wherever it ran"),
         (ObservedState, "must_retry", lambda *_: False, "retry"),
@@ -154,7 +133,7 @@ def test_each_rule_about_failures_is_missed(owner, rule, replacement, finding, m
 @pytest.mark.parametrize("seed", range(SEEDS // 12))
 @pytest.mark.parametrize("story", fleet_programs.STORIES)
 def test_programs_write_keys(story, seed):
-    play(story, seed)
+    story(seed)
 
 
 def test_an_accepted_heartbeat_asks_for_no_further_status():
@@ -204,10 +183,9 @@ def test_a_slow_coordinator_ends_no_undo_beside_a_steady_writer():
     fleet_programs.a_steady_writer_spreads_no_mistake(160)
 
 
-@pytest.mark.parametrize(("goes_along", "can_hold"), [(False, True), (True, True), (True, False)])
-def test_a_person_who_needs_several_corrections_is_no_steady_writer(goes_along, can_hold, monkeypatch):
+@pytest.mark.parametrize("goes_along", [False, True])
+def test_a_person_who_needs_several_corrections_is_no_steady_writer(goes_along):
     """If a write has gone along, a correction may have to wait for the attempt without that write."""
-    monkeypatch.setattr(KnownVersions, "has_parts", KnownVersions.has_parts if can_hold else False)
     world = fleet_programs.new_group(0)
     limit_s = 10 + goes_along * world.policy.bake_s
     if goes_along:
@@ -230,12 +208,11 @@ def test_the_last_write_of_a_steady_key_is_delayed_by_an_undo_but_not_lost(seed)
 
 
 @pytest.mark.parametrize("seed", [22, 25])
-def test_a_host_that_has_not_heard_of_the_pin_ends_no_undo_of_a_deletion(seed):
+def test_a_lagging_host_ends_no_undo_of_a_deletion(seed):
     fleet_programs.an_undone_deletion_holds_beside_a_new_writer(seed)
 
 
-def test_a_script_goes_on_when_an_undone_key_is_put_back_that_hosts_cannot_leave_out(monkeypatch):
-    monkeypatch.setattr(KnownVersions, "has_parts", False)
+def test_a_script_goes_on_when_an_undone_key_is_put_back():
     world, rollout_s = fleet_programs.with_steady_writer(1)
     old = world.keys["/app/a"]
     world.put("/app/a", "unwanted")
@@ -247,10 +224,8 @@ def test_a_script_goes_on_when_an_undone_key_is_put_back_that_hosts_cannot_leave
     assert world.time_until(lambda: before.isdisjoint(world.values("weight")), rollout_s) <= rollout_s
 
 
-@pytest.mark.parametrize("can_hold", [True, False])
 @pytest.mark.parametrize("delay_s", [0, 1, 25])
-def test_a_deletion_corrects_an_undone_value_beside_a_new_writer(delay_s, can_hold, monkeypatch):
-    monkeypatch.setattr(KnownVersions, "has_parts", KnownVersions.has_parts if can_hold else False)
+def test_a_deletion_corrects_an_undone_value_beside_a_new_writer(delay_s):
     world, rollout_s = fleet_programs.with_steady_writer(delay_s, is_new=True)
     world.put("/app/a", "unwanted")
     world.time_until(lambda: world.keys["/app/a"] in world.reached, 2 * rollout_s)
@@ -328,13 +303,11 @@ def test_a_new_host_gets_the_last_good_servers_beside_an_older_root(is_held):
 
 
 @pytest.mark.parametrize("seed", [2, 3, 6, 27])
-def test_a_steady_writer_spreads_no_mistake_that_hosts_cannot_leave_out(seed, monkeypatch):
-    monkeypatch.setattr(KnownVersions, "has_parts", False)
+def test_a_steady_writer_spreads_no_mistake(seed):
     fleet_programs.a_steady_writer_spreads_no_mistake(seed)
 
 
-def test_a_script_corrects_its_own_mistake_that_hosts_cannot_leave_out(monkeypatch):
-    monkeypatch.setattr(KnownVersions, "has_parts", False)
+def test_a_script_corrects_its_own_mistake():
     world = fleet_programs.new_group(0)
     world.keep_writing("/app/a", 3)
     world.run(60)
@@ -345,8 +318,7 @@ def test_a_script_corrects_its_own_mistake_that_hosts_cannot_leave_out(monkeypat
 
 
 @pytest.mark.parametrize(("seed", "period_s"), [(0, 0.5), (12, 0.5), (15, 4)])
-def test_an_undo_before_the_pin_holds_where_hosts_cannot_leave_writes_out(seed, period_s, monkeypatch):
-    monkeypatch.setattr(KnownVersions, "has_parts", False)
+def test_an_undo_holds_beside_a_script_that_has_just_begun(seed, period_s):
     world = fleet_programs.new_group(seed)
     world.keep_writing("/app/weight", period_s)
     world.run(world.random.choice((0, 2, 10)))
@@ -367,7 +339,7 @@ def test_a_lagging_host_ends_no_undo_beside_a_steady_writer():
     [
         (definitions, "automatic_patterns", (), "failovers_come_at_any_time", "failover waits"),
         (OwnRecords, "note_old_files_fail", None, "the_primary_dies_during_a_bake", "outage"),
-        (Intake, "defers", False, "a_steady_writer_starves_nobody", "starves"),
+        (candidates, "_may_replace", True, "a_steady_writer_starves_nobody", "starves"),
         (StatusPace, "due_at", 0.0, "heartbeats_cause_no_writes", "answer heartbeats"),
     ],
 )
@@ -381,15 +353,15 @@ def test_each_rule_about_programs_is_missed(owner, rule, answer, story, finding,
 @pytest.mark.parametrize("seed", range(SEEDS // 12))
 @pytest.mark.parametrize("story", fleet_parts.STORIES)
 def test_parts_and_repairs(story, seed):
-    play(story, 3 * seed)
+    story(3 * seed)
 
 
 @pytest.mark.parametrize(
     ("owner", "rule", "answer", "story", "finding"),
     [
-        (held_parts, "is_overtaken", False, "only_the_wrong_parts_wait", "waits behind|has returned"),
+        (stops, "_refused", (), "only_the_wrong_parts_wait", "waits behind|has returned"),
         (guidance, "testers", {}, "only_the_wrong_parts_wait", "hold does not end"),
-        (blame, "of_failed_canary", (), "a_mistake_takes_no_change_along", "harm twice|has returned"),
+        (stops, "stop", None, "a_mistake_takes_no_change_along", "harm twice|has returned"),
         (advice, "_suspects", (), "the_advice_spares_other_changes", "takes back another"),
         (repairs, "repaired_names", set(), "a_repair_does_not_queue", "repair queues"),
         (repairs, "_next_to_try", [], "the_next_host_tries", "cut off"),
@@ -423,7 +395,7 @@ def test_a_rolled_back_write_goes_along_to_the_host_that_it_has_harmed():
 
 
 def test_the_oracle_finds_that_any_write_releases_its_part(monkeypatch):
-    monkeypatch.setattr(holds, "after_writes", release_written_parts)
+    monkeypatch.setattr(writes, "holds_after", release_written_parts)
     with pytest.raises(AssertionError, match="has loaded the undone value"):
         for seed in range(30):
             stopped_values_stay_stopped(seed)

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import combinations, repeat
+from typing import Protocol
 
-from etcd_agent.apply.bundles.host_log import HostLog
 from etcd_agent.errors import AgentError, CheckError, ProbeError, RenderError, SchemaError
 from etcd_agent.model.results import State
 from etcd_fleet.protocol import bundles
-from etcd_fleet.protocol.bundles import Log
+from etcd_fleet.protocol.bundles import Keys, Log
 from etcd_fleet.protocol.holds import keys_of, without_keys
 from etcd_fleet.protocol.records import TEMPLATES, HeldPart
 
@@ -19,13 +19,27 @@ _OF_PARTS = (RenderError, SchemaError, CheckError, ProbeError)
 _MOST_PAIRED = 4
 
 
+class Holder(Protocol):
+    """Has the pending writes and their holds: a host's own log, or its view of the group's."""
+
+    log: Log
+    keys: Keys
+
+    def hold(self, holds: Iterable[HeldPart]) -> None: ...
+
+    def release(self, holds: Collection[HeldPart]) -> None: ...
+
+    def public(self, error: str) -> str:
+        """Return an error without the details that readers of reports must not see."""
+
+
 class Refusals:
     """Finds the writes that fail rendering, the check or the probe during one pass, and retests waiting ones.
 
     ``dry_run`` tests the values that a log of writes lets through, and returns the error or None.
     """
 
-    def __init__(self, host: HostLog, dry_run: Callable[[Log], AgentError | None]) -> None:
+    def __init__(self, host: Holder, dry_run: Callable[[Log], AgentError | None]) -> None:
         self._host, self._dry_run = host, dry_run
         self._errors: dict[str, AgentError] = {}
         """The error of each waiting key that this pass has tested."""

@@ -9,14 +9,17 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from etcd_agent.model.settings import AgentConfig
+from etcd_agent.rollout.coordinator import migration
+from etcd_agent.rollout.coordinator.reader import Copier, KeyReader, Readers
 from etcd_agent.rollout.coordinator.rules.canaries import AbsentCanary
 from etcd_agent.rollout.coordinator.rules.decide import decide
 from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext, RecordWrite
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of, grants_with_slots
+from etcd_agent.store.follower import with_remedy
 from etcd_client import (
     Client,
     EtcdError,
@@ -30,13 +33,17 @@ from etcd_client import (
     ops,
 )
 from etcd_fleet.protocol.codec import dump, load
+from etcd_fleet.protocol.codes import HostState
+from etcd_fleet.protocol.entries import Entry
+from etcd_fleet.protocol.group_log import MOST_BYTES, Base, GroupLog, pack
 from etcd_fleet.protocol.paths import Paths, host_key
 from etcd_fleet.protocol.records import PROTOCOL, Assignment, Member
 from etcd_fleet.protocol.reports import hosts_of
-from etcd_fleet.state.authors import find_writes
 from etcd_fleet.state.batches import batches
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.policies import policy_in
+from etcd_fleet.state.retries import read_retries
+from etcd_fleet.state.values import ValueStore
 
 _TTL_S = 10
 _CANARY_REPORTS_S = 1.0
@@ -55,6 +62,18 @@ class _LastProgress(NamedTuple):
     seen_at: float
 
 
+@dataclass(slots=True)
+class _Reading:
+    """What the coordinator remembers of its last reading of a resource's keys."""
+
+    causes: set[object] = field(default_factory=set)
+    """What the members had seen then. Anything else calls for another reading."""
+    values: dict[str, Entry] = field(default_factory=dict)
+    """The values of the pending writes, by which a later put of the same value is known."""
+    retries: Mapping[str, int] = field(default_factory=dict)
+    logged_at: float = -math.inf
+
+
 class Coordinator:
     """One term of an agent as coordinator, for one thread. Any EtcdError of a method ends that term."""
 
@@ -62,7 +81,11 @@ class Coordinator:
         """Read the group. ``term`` is the revision at which this agent created the key of the election."""
         self.lease = lease
         self._client = client
-        self._find_writes = partial(find_writes, client)
+        self._copier = Copier(client)
+        self._readings: dict[str, _Reading] = {}
+        self.noticed: set[str] = set()
+        """The resources whose keys this agent has seen change. Any thread may add to it."""
+        self._host = config.host_id
         self._report_prefix = config.report.prefix
         self._paths = Paths(config.rollout.prefix, config.rollout.group)
         self._term = term
@@ -117,10 +140,15 @@ class Coordinator:
             return False
         if not self.group.has_coordinator:
             raise Deposed("its key was deleted")
+        while self.noticed:
+            self.group.changed.add(name := self.noticed.pop())
+            self._readings.setdefault(name, _Reading()).causes.clear()
         if (self._active or self.group.changed) and self._correct_copy_of_policy():
             return False
         self._refresh_canaries(now)
         decisions = self._decide(now, wall)
+        for decision in decisions.values():
+            self._copy_values(decision)
         self._plan_next_step(decisions.values())
         assignments = assignments_of(self.group, decisions, self._published)
         operations = [*self._record_writes(decisions.values()), *self._assignment_writes(assignments)]
@@ -162,17 +190,66 @@ class Coordinator:
             preferred.update(member for member, grant in grants.items() if grant.rollout)
         decisions = {}
         for resource in sorted((self._active | group.changed) & group.resources.keys()):
+            reading = self._readings.setdefault(resource, _Reading())
+            log, bases = self._read_keys(resource, reading, now)
             context = DecisionContext(
                 now=round(wall, 3),
                 stalled_s=self._measure_stall_s(resource, now),
                 granted=granted.get(resource, {}),
                 preferred=preferred,
                 absent_canaries=self._absent_canaries,
-                find_writes=self._find_writes,
+                log=log,
+                bases=bases,
+                retries=reading.retries,
+                rested_s=now - reading.logged_at,
             )
             decisions[resource] = decide(group, resource, context)
             preferred.update(decisions[resource].admitted)
         return decisions
+
+    def _read_keys(self, resource: str, reading: _Reading, now: float) -> tuple[GroupLog, Mapping[str, Base]]:
+        """Return the resource's log and bases, with the new writes if a member may have seen any."""
+        group, state = self.group, self.group.resources[resource]
+        statuses = [each for each in group.living(resource).values() if not each.is_v2]
+        causes: set[object] = {(name, it.name) for each in statuses for name, it in each.subtrees.items()}
+        causes.add(group.revision_of(self._paths.refresh))
+        is_migrating = migration.is_due(group, resource)
+        if not statuses or (causes <= reading.causes and not state.log.error):
+            return state.log, state.bases
+        values = self._values(resource, min(each.policy.last_good_prefix for each in statuses))
+        readers = Readers.of(statuses, state.bases)
+        patterns = dict.fromkeys(pattern for each in statuses for pattern in each.patterns)
+        log, bases = replace(state.log, error=""), state.bases
+        if any(each.state != HostState.STARTING for each in statuses):
+            log = replace(log, patterns=tuple(sorted(patterns, key=lambda pattern: "*" not in pattern.name)))
+        try:
+            revision = self._client.range(self._paths.coordinator).revision
+            if is_migrating:
+                log, bases = migration.log_from(self._client, values, state, readers, log.patterns)
+            reader = KeyReader(self._client, values, readers, log, bases, reading.values)
+            reader.read(revision)
+            log = migration.with_stops(reader.log, state) if is_migrating else reader.log
+            reading.retries = read_retries(self._client, revision) if log.holds else {}
+        except PermissionDenied as error:
+            text = f"{self._host} coordinates the group, and must read the keys of all its hosts"
+            return replace(state.log, error=f"{text}: {with_remedy(error)}"), state.bases
+        if any(len(pack(record)) > MOST_BYTES for record in (log, *reader.bases.values())):
+            return replace(state.log, error="too many keys have changed at once; write fewer"), state.bases
+        reading.causes = causes
+        reading.logged_at = now if log.pending != state.log.pending else reading.logged_at
+        return log, reader.bases
+
+    def _values(self, resource: str, copies_prefix: str) -> ValueStore:
+        return ValueStore(self._client, self._paths, resource, copies_prefix)
+
+    def _copy_values(self, decision: Decision) -> None:
+        """Copy the values that a decision's records name for the first time, before any host can read those."""
+        stored, prefix = decision.stored, decision.policy.last_good_prefix
+        if prefix and decision.log.number != stored.log.number:
+            roots = {root for root, base in decision.bases.items() if base != stored.bases.get(root)}
+            self._copier.copy(
+                self._values(decision.resource, prefix), stored.log, decision.log, decision.bases, roots
+            )
 
     def _plan_next_step(self, decisions: Iterable[Decision]) -> None:
         """Note which resources the next step decides even without an event, and which reports it needs."""
@@ -180,7 +257,8 @@ class Coordinator:
         self._active.clear()
         self._canaries_to_look_up = set()
         for decision in decisions:
-            if decision.progress.is_open or decision.grants or decision.guidance:
+            is_waiting = decision.progress.is_open or decision.log.candidate or decision.log.error
+            if is_waiting or decision.grants or decision.guidance:
                 self._active.add(decision.resource)
             self._canaries_to_look_up.update(decision.canaries_to_look_up)
 

@@ -49,6 +49,11 @@ class CoordinatorThread(threading.Thread):
         self._inbox.put(None)
         self.join(_LAST_STEPS_S + 1)
 
+    def notice(self, resource: str) -> None:
+        """Have the coordinator read a resource's keys now. From any thread."""
+        self._coordinator.noticed.add(resource)
+        self._inbox.put(None)
+
     def run(self) -> None:
         """Coordinate, and revoke the lease afterwards so that another agent can take over at once."""
         coordinator = self._coordinator

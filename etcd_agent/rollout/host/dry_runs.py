@@ -1,97 +1,133 @@
-"""Dry runs of single parts and writes: which is refused, and whether a held part passes by now."""
+"""Dry runs of single parts and writes: which are refused, and whether a held part passes by now."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Generator, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 
+from etcd_agent.apply.bundles.refusals import Refusals
 from etcd_agent.errors import AgentError, ProbeError
-from etcd_agent.model.gate import ApplyStep, PassResult
+from etcd_agent.model.gate import ApplyStep
+from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
-from etcd_agent.rollout.host.blame import names_in, stopped_by
 from etcd_agent.rollout.host.known_versions import KnownVersions
-from etcd_agent.rollout.host.outcomes import is_refusal
+from etcd_agent.rollout.host.outcomes import failure_text
+from etcd_agent.rollout.host.steps import StepRunner
+from etcd_fleet.protocol import bundles
+from etcd_fleet.protocol.bundles import Keys, Log
 from etcd_fleet.protocol.codes import ApplyKind, State
-from etcd_fleet.protocol.holds import Holds, keys_of
-from etcd_fleet.protocol.records import Change, HeldPart
+from etcd_fleet.protocol.group_log import Write
+from etcd_fleet.protocol.holds import Holds, linked
+from etcd_fleet.protocol.records import HeldPart
 
 _REFUSED = (State.FAILED, State.WAITING_PROBE)
-_MOST_PARTS = 20
-"""If more parts have changed, all are blamed. The tests of the held parts then release the good parts."""
 _MOST_WRITES = 5
 """Each write costs a dry run, which delays the report of the refusal."""
 _RETEST_S = 30.0
 """A rendering or a check can depend on the host, such as on a file that is still to be deployed."""
 
 
+@dataclass(slots=True)
+class _Search:
+    """The writes among which ``Refusals`` searches. What it holds is only reported to the coordinator."""
+
+    log: Log
+    keys: Keys
+    resource: Resource
+
+    def public(self, error: str) -> str:
+        return failure_text(AgentError(error), self.resource)
+
+    def hold(self, holds: Iterable[HeldPart]) -> None:
+        self.log = self.log.holding(holds)
+
+    def release(self, holds: Collection[HeldPart]) -> None:
+        self.log = self.log.releasing(holds)
+
+
 class PartTester:
     """Tests parts of one resource on this host."""
 
-    def __init__(self, versions: KnownVersions, clock: Callable[[], float]) -> None:
+    def __init__(self, versions: KnownVersions, runner: StepRunner, clock: Callable[[], float]) -> None:
+        self.released: set[tuple[str, int]] = set()
+        """The name and the revision of each hold whose writes have passed."""
         self._versions = versions
+        self._runner = runner
         self._clock = clock
         self._due_at: dict[tuple[str, int], float] = {}
 
-    def refused(self, changed: Holds, error: PassResult) -> Generator[ApplyStep, PassResult, Holds]:
-        """Return those of the changed parts for which the present version is refused, each with its cause."""
-        present, running = self._versions.present, self._versions.saved.current or self._versions.good
-        named = [part for part in changed if part.name in names_in(error)]
-        errors = dict.fromkeys(named or changed, error)
-        if running and not named and is_refusal(error) and len(changed) <= _MOST_PARTS:
-            accepted = present.with_keys_of(running.entries, keys_of(changed))
-            for part in (*changed, *changed):  # Twice, because a site may need a new upstream.
-                if part in errors and len(errors) > 1:
-                    candidate = accepted.with_keys_of(present.entries, part.revisions)
-                    errors[part] = yield self._step(candidate, probes=isinstance(error, ProbeError))
-                    if not isinstance(errors[part], AgentError):
-                        accepted = candidate
-                        del errors[part]
-        return tuple(stopped_by(result, part, present) for part, result in errors.items())
+    def refused(self, wanted: HostVersion, new: Sequence[Write], error: AgentError) -> Holds:
+        """Return the parts of the ``new`` writes for which the wanted bundle is refused, each with its cause."""
+        keys = self._versions.log.keys(wanted.patterns)
+        search = _Search(Log(tuple(new)), keys, wanted.resource)
+        dry_run = partial(self._without_held, new, probes=isinstance(error, ProbeError))
+        if not Refusals(search, dry_run).hold_refused(error):  # A guard judges all keys together.
+            cause = failure_text(error, wanted.resource)
+            search.hold(
+                replace(part, state=State.FAILED, cause=cause) for part in bundles.separable(new, keys)
+            )
+        suspects = () if wanted.resource.parts or isinstance(error, ProbeError) else self._refused_write(new)
+        waits_for = error.targets if isinstance(error, ProbeError) else ()
+        return tuple(replace(part, waits_for=waits_for, suspects=suspects) for part in search.log.holds)
 
-    def refused_write(
-        self, writes: Sequence[Change], good: HostVersion
-    ) -> Generator[ApplyStep, PassResult, int]:
-        """Return the revision of the newest write without which the present version passes, or 0."""
-        if 1 < len(writes) <= _MOST_WRITES:
-            for write in reversed(writes):
-                candidate = self._versions.present.with_keys_of(good.entries, write.keys)
-                if not isinstance((yield self._step(candidate, probes=False)), AgentError):
-                    return write.revision
-        return 0
+    def _without_held(self, new: Sequence[Write], log: Log, *, probes: bool) -> AgentError | None:
+        """Test the candidate without those of the ``new`` writes that the log holds."""
+        free, carried = log.free, self._versions.log.carried
+        return self._test([write for write in carried if write not in new or write in free], probes=probes)
 
-    def test_held(self, names: Collection[str], *, is_done: bool) -> Generator[ApplyStep, PassResult, None]:
+    def _refused_write(self, new: Sequence[Write]) -> tuple[int, ...]:
+        """Return the revision of the newest write without which the candidate passes, so that advice is exact."""
+        for write in reversed(new) if 1 < len(new) <= _MOST_WRITES else ():
+            log = Log(tuple(new)).holding([HeldPart(changes=(write,))])
+            if self._without_held(new, log, probes=False) is None:
+                return (write.revision,)
+        return ()
+
+    def test_held(self, names: Collection[str]) -> None:
         """Test the waiting writes of these parts that are due, and release each part that passes.
 
-        ``is_done``: the host's files are those of all writes that are not held. The test then includes those
-        writes, also any that have changed no file, because a held write may have waited for one of them.
+        The test has the candidate's writes too, because a held write may have waited for one of them.
         """
-        versions, holds = self._versions, self._versions.holds
+        log = self._versions.log
         for part in self._to_test(names):
-            if self._clock() < self._due_at.get((part.name, part.rollout), 0.0):
+            if self._clock() < self._due_at.get((part.name, part.revision), 0.0):
                 continue
-            together = [each for each in holds.parts if not set(each.keys).isdisjoint(part.keys)]
-            base = versions.present if is_done else versions.running() or versions.present
-            result = yield self._step(
-                base.with_keys_of(versions.newest.entries, keys_of(together)), probes=True
+            together = [each for each in log.holds if not set(each.keys).isdisjoint(part.keys)]
+            own = linked(log.pending, part.keys)
+            error = self._test(
+                [each for each in log.pending if each in own or (each.bundle and each in log.free)],
+                probes=True,
             )
-            pause_s = result.pause_s if isinstance(result, ProbeError) else _RETEST_S
-            self._due_at |= {(each.name, each.rollout): self._clock() + pause_s for each in together}
-            if not isinstance(result, AgentError):
-                holds.released.update(each.name for each in together)
+            pause_s = error.pause_s if isinstance(error, ProbeError) else _RETEST_S
+            self._due_at |= {(each.name, each.revision): self._clock() + pause_s for each in together}
+            if error is None:
+                self.released.update((each.name, each.revision) for each in together)
 
     def next_test_at(self, names: Collection[str]) -> float:
         """Return when the next of these held parts is due; infinity if there is none."""
-        wanted = [(part.name, part.rollout) for part in self._to_test(names)]
+        self.released &= {(part.name, part.revision) for part in self._versions.log.holds}
+        wanted = [(part.name, part.revision) for part in self._to_test(names)]
         self._due_at = {each: self._due_at.get(each, self._clock()) for each in wanted}
         return min(self._due_at.values(), default=math.inf)
 
     def _to_test(self, names: Collection[str]) -> list[HeldPart]:
-        holds = self._versions.holds
-        refused = (part for part in holds.parts if part.state in _REFUSED)
-        return [part for part in refused if part.name in names and part.name not in holds.released]
+        """Return the waiting parts that the candidate lacks. Each pass tests the others anyway."""
+        log = self._versions.log
+        carried = {key for write in log.carried for key in write.keys}
+        refused = (part for part in log.holds if part.state in _REFUSED and carried.isdisjoint(part.keys))
+        return [
+            part for part in refused if part.name in names and (part.name, part.revision) not in self.released
+        ]
 
-    def _step(self, version: HostVersion, *, probes: bool) -> ApplyStep:
+    def _test(self, included: Collection[Write], *, probes: bool) -> AgentError | None:
+        """Return why the stable bundle with these writes would be refused; None if it passes."""
+        if (version := self._versions.version_with(included)) is None:
+            return AgentError("the store no longer has the last good keys")
         resource, snapshot = self._versions.inputs_for(version, is_untested=True)
         resource = resource if probes else replace(resource, probe=None)
-        return ApplyStep(resource, snapshot, ApplyKind.CHANGE, version=version, is_dry_run=True)
+        result = self._runner.run(
+            ApplyStep(resource, snapshot, ApplyKind.CHANGE, version=version, is_dry_run=True)
+        )
+        return result if isinstance(result, AgentError) else None

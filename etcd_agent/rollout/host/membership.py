@@ -19,19 +19,18 @@ from etcd_agent.model.definitions import urgent_patterns
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_agent.rollout.host.leases import RenewedLease, revoke_or_let_expire
+from etcd_agent.rollout.host.log_copy import LogCopy
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.reconciler import Reconciler
 from etcd_agent.rollout.host.slot import SlotHolder
 from etcd_agent.rollout.host.tracked import TrackedResource
 from etcd_agent.rollout.host.version_file import StateFile, VersionFile
-from etcd_agent.store.follower import with_remedy
-from etcd_client import Client, EtcdError, KeyValue, NotFound, PermissionDenied, compare, ops
+from etcd_client import Client, EtcdError, KeyValue, NotFound, compare, ops
 from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.records import PROTOCOL, Assignment, Exposure, Force, Grant, Guidance, Member, Slot
 from etcd_fleet.state.batches import batches
-from etcd_fleet.state.last_good import LastGoodStore
 
 logger = logging.getLogger(__name__)
 
@@ -81,7 +80,6 @@ class Membership:
         self._lease: RenewedLease | None = None
         self._must_write_all = True
         """The store may lack the member's record or a status, even though they have not changed."""
-        self._may_copy = True
         self._earlier_slots: dict[str, int] = {}
         """By resource, the lease of a slot that the agent before a restart has not released."""
         self.tracked = {
@@ -94,10 +92,15 @@ class Membership:
         """Assemble the parts for one resource."""
         # Tickets begin at the random session, so that no grant of an earlier start fits.
         records = OwnRecords(
-            resource, self.id, self._record.host, first_ticket=self._record.session, wall=self._wall
+            resource,
+            self.id,
+            self._record.host,
+            first_ticket=self._record.session,
+            wall=self._wall,
+            may_copy=self._may_keep_values(resource),
         )
-        store = LastGoodStore(self._client, self.paths, resource.name, self._config.rollout.last_good_prefix)
-        versions = KnownVersions(store, self._open_version_file)
+        copy = LogCopy(self._client, self.paths, resource.name, self._config.rollout.last_good_prefix)
+        versions = KnownVersions(copy, self._open_version_file)
         return TrackedResource(
             resource, records, versions, self.paths, wake=partial(wake, resource.name), clock=self._clock
         )
@@ -122,28 +125,22 @@ class Membership:
         self._assignment_revision = kv.mod_revision if kv else 0
         for name, tracked in self.tracked.items():
             tracked.take_grant(assignment.grants.get(name) if assignment else None)
-            if assignment is not None:  # A pinned rollout stays pinned during an election.
+            if assignment is not None:  # Tests go on during an election.
                 tracked.take_guidance(assignment.guidance.get(name, Guidance()))
 
-    def distrust_store(self) -> None:
+    def distrust_store(self, *, is_replaced: bool = False) -> None:
         """Write and read all records again at the next occasion, because the store may have lost them."""
         self._must_write_all = True
         for tracked in self.tracked.values():
-            tracked.publisher.forget_copies()
-            tracked.versions.holds.invalidate()
-            tracked.reconciler.base_finder.invalidate()
-
-    def notice(self, name: str) -> None:
-        """Note that a key of the resource has changed. From any thread."""
-        if tracked := self.tracked.get(name):
-            tracked.notice_changed_key()
+            tracked.reconciler.must_read = True
+            tracked.reconciler.is_store_replaced |= is_replaced
 
     # --- what a pass calls, in this order ---
 
-    def begin_pass(self, resource: Resource, *, has_keys: bool) -> Reconciler:
-        """Prepare a pass, and return the reconciler whose ``run_pass`` yields its steps."""
+    def begin_pass(self, resource: Resource) -> Reconciler:
+        """Prepare a pass, and return the reconciler that runs it."""
         tracked = self.tracked[resource.name]
-        tracked.begin_pass(resource, has_keys=has_keys)
+        tracked.begin_pass(resource)
         tracked.reconciler.unmet_requirements = self._unmet_requirements(resource)
         return tracked.reconciler
 
@@ -180,12 +177,19 @@ class Membership:
         exposure = None
         if runner.kind is ApplyKind.CHANGE:
             has_baked = records.exposure is not None and records.exposure.has_baked
-            exposure = Exposure.begin_bake(records.host, grant, records.status, has_baked=has_baked)
+            exposure = Exposure(
+                records.host,
+                grant.ticket,
+                grant.rollout,
+                records.status.bundle,
+                is_baking=True,
+                has_baked=has_baked,
+            )
         tracked.stop_claim_timer()
         try:
             is_taken = self._take_slot(tracked.resource, grant, revision, exposure)
         except EtcdError:  # The exposure may have been written all the same.
-            tracked.reconciler.base_finder.invalidate()
+            tracked.reconciler.must_read = True
             records.withdraw_request(new_ticket=True)
             raise
         if not is_taken:
@@ -195,6 +199,8 @@ class Membership:
         records.exposure = exposure or records.exposure
         tracked.publisher.mark_exposure_written()
         records.begin_attempt(grant, runner.kind, revision)
+        if runner.kind is ApplyKind.CHANGE:
+            tracked.versions.saved.retried = tracked.versions.latest_retry
         runner.save_target()
         return None
 
@@ -238,9 +244,9 @@ class Membership:
             self._wake_urgent_dependants(name)
         return None if reconciler.is_bake_interrupted else attempt.bake_left_s
 
-    def end_pass(self, name: str, *, has_keys: bool) -> None:
+    def end_pass(self, name: str) -> None:
         """Wake the resources that waited for this one, and flush. Raises EtcdError; ``tick`` retries."""
-        self.tracked[name].end_pass(has_keys=has_keys)
+        self.tracked[name].end_pass()
         for dependant in self.tracked.values():
             unmet = dependant.reconciler.unmet_requirements
             if name in unmet and unmet != self._unmet_requirements(dependant.resource):
@@ -254,7 +260,7 @@ class Membership:
         return name in self.tracked and self.tracked[name].reconciler.awaits_group
 
     def _unmet_requirements(self, resource: Resource) -> dict[str, bool]:
-        """Return the required resources that lack their present version, and whether each is at its base."""
+        """Return the required resources that lack their bundles, and whether each is at its base."""
         unmet = {}
         for name in resource.requires:
             required = self.tracked.get(name)
@@ -302,27 +308,16 @@ class Membership:
         with suppress(NotFound):
             revoke_or_let_expire(self._client.existing_lease(lease_id))
 
-    def _copy_applied_keys(self) -> None:
-        """Save the copies for the last good state. If that is not permitted, warn once and make no more."""
-        try:
-            for tracked in self.tracked.values():
-                if self._may_copy and self._may_keep_values(tracked.resource):
-                    tracked.publisher.copy_applied_keys(tracked.versions)
-        except PermissionDenied as error:
-            self._may_copy = False
-            logger.warning("rollout: the last good keys end with a compaction: %s", with_remedy(error))
-
     def _write_records(self) -> None:
         """Write what has changed, and join first if needed. After ``leave``, only results are written."""
         if self._lease is None and not self.is_closed:
             self._join()
         for tracked in self.tracked.values():
             tracked.plan_status(repeats=self._must_write_all)
-        self._copy_applied_keys()
         lease_id = self._lease.id if self._lease else 0
         writes: list[ops.Operation] = []
         for tracked in self.tracked.values():
-            writes += tracked.publisher.pending_writes(lease_id, repeats_status=self._must_write_all)
+            writes += tracked.publisher.pending_writes(lease_id)
         if lease_id and self._must_write_all:
             # Last, because a member without a status counts as one that lacks the resource.
             writes.append(ops.put(self.paths.member(self.id), dump(self._record), lease=lease_id))
@@ -370,7 +365,7 @@ class Membership:
         self.take_assignment(None)
         for tracked in self.tracked.values():
             tracked.records.member = self.id
-            tracked.reconciler.base_finder.invalidate()
+            tracked.reconciler.must_read = True
             tracked.wake()
 
     # --- time ---

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from etcd_agent.errors import (
@@ -23,6 +23,7 @@ from etcd_agent.model.settings import Resource
 from etcd_agent.store.follower import with_remedy
 from etcd_agent.store.public_errors import public_error
 from etcd_client import EtcdError, PermissionDenied
+from etcd_fleet.protocol.parts import part_checked_by
 
 
 def has_kind(result: PassResult, *kinds: OutcomeKind) -> bool:
@@ -59,6 +60,13 @@ def is_refusal(result: PassResult) -> bool:
     """Whether the keys were refused before any file changed, so that a dry run can test them again."""
     is_of_keys = isinstance(result, RenderError | SchemaError | GuardError | CheckError)
     return is_of_keys and not isinstance(result, ReplacedStoreError)
+
+
+def names_in(result: PassResult) -> Collection[str]:
+    """Return the names of the targets or parts whose probes or health checks have failed."""
+    if isinstance(result, ProbeError):
+        return [name for name, _, _ in result.failures]
+    return () if isinstance(result, AgentError) else [*map(part_checked_by, result.findings.failing_checks)]
 
 
 def has_service_ended(result: PassResult) -> bool:
@@ -98,9 +106,9 @@ def store_error(error: EtcdError, resource: Resource) -> StoreError:
 
 
 def result_of_pass(earlier: Sequence[PassResult], last: PassResult) -> PassResult:
-    """Combine the results of a pass's steps. ``last`` is that of the present version, and usually stands.
+    """Combine the results of a pass's steps. ``last`` is that of the wanted bundle, and usually stands.
 
-    If that version waits or is held, the first failure of an earlier step is the result; without one, the
+    If that bundle waits or is held, the first failure of an earlier step is the result; without one, the
     result gets their reloads and their files.
     """
     if not isinstance(last, PassOutcome) or last.kind not in (WAITING, HELD):

@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Generator
+from collections.abc import Callable, Collection
 from dataclasses import replace
 
+from etcd_agent.errors import AgentError
 from etcd_agent.model.gate import ApplyStep, PassResult
 from etcd_agent.model.results import WAITING, PassOutcome
-from etcd_agent.rollout.host.blame import changed_parts, names_in, rolled_back
+from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.dry_runs import PartTester
-from etcd_agent.rollout.host.intake import Intake
 from etcd_agent.rollout.host.known_versions import KnownVersions
-from etcd_agent.rollout.host.outcomes import failure_text, has_kind, is_refusal, is_rolled_back
+from etcd_agent.rollout.host.outcomes import failure_text, has_kind, is_refusal, is_rolled_back, names_in
 from etcd_agent.rollout.host.own_records import OwnRecords
-from etcd_agent.rollout.host.steps import Steps
+from etcd_agent.rollout.host.steps import StepRunner
+from etcd_fleet.protocol import bundles
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.holds import Holds, keys_of, wanted_with_write, without_keys
-from etcd_fleet.protocol.records import Guidance, HeldPart, HostStatus
+from etcd_fleet.protocol.records import MOST_NAMES, Change, Guidance, HostStatus
+from etcd_fleet.protocol.subtrees import within
 
 _AT_REST = (HostState.DONE, HostState.REFUSED)
 _SURVEY_EVERY_S = 15.0
@@ -29,77 +31,83 @@ class HostParts:
     """The parts of one resource on this host."""
 
     def __init__(
-        self, records: OwnRecords, versions: KnownVersions, intake: Intake, clock: Callable[[], float]
+        self, records: OwnRecords, versions: KnownVersions, runner: StepRunner, clock: Callable[[], float]
     ) -> None:
         self.tests_at = math.inf
         """When a pass is to test a held part."""
         self._records = records
         self._versions = versions
-        self._intake = intake
-        self._tester = PartTester(versions, clock)
+        self._runner = runner
+        self._tester = PartTester(versions, runner, clock)
         self._clock = clock
         self._survey_at = math.inf
         self._health_at = math.inf
         self._rolled_back: set[str] = set()
 
-    def blamed_for(self, result: PassResult, kind: ApplyKind) -> Generator[ApplyStep, PassResult, Holds]:
-        """Return the writes for which the present version is refused, or keeps the service unwell."""
-        status, versions = self._records.status, self._versions
-        if kind is ApplyKind.CHANGE and is_rolled_back(result):
-            present = versions.present
-            return status.blamed or rolled_back(versions.suspects(present), result, present)
-        if not (names_in(result) or (kind is ApplyKind.CHANGE and is_refusal(result))):
+    def blamed_for(self, wanted: HostVersion, result: PassResult, kind: ApplyKind) -> Holds:
+        """Return the parts for which the candidate is refused, or keeps the service unwell."""
+        status, versions, names = self._records.status, self._versions, names_in(result)
+        is_refused = kind is ApplyKind.CHANGE and (is_refusal(result) or is_rolled_back(result))
+        if versions.stable is None or not (names or is_refused):
             return ()
-        if versions.good and versions.good.template != versions.present.template and kind is ApplyKind.CHANGE:
-            return ()  # The templates may be at fault, and no service is harmed by testing all again.
-        if status.blamed and not names_in(result):
-            return status.blamed  # The version is the same, so the dry runs would be too.
-        return (yield from self._tester.refused(versions.suspects(versions.present), result))
+        if status.refusal.parts and not names:
+            return status.refusal.parts  # The bundle is the same, so the dry runs would be too.
+        running = versions.saved.current or versions.stable
+        lacking = versions.new_writes(running.entries, wanted.entries)
+        new = [write for write in versions.carried if write in lacking] or versions.carried
+        if isinstance(result, AgentError):
+            if versions.stable.template != wanted.template:
+                return ()  # The templates may be at fault, and no service is harmed by testing all again.
+            parts = self._tester.refused(wanted, new, result)
+        else:
+            cause = failure_text(result, wanted.resource) or result.findings.service
+            parts = bundles.separable(new, versions.log.keys(wanted.patterns))
+            parts = tuple(
+                replace(part, cause=cause) for part in [it for it in parts if it.name in names] or parts
+            )
+        # The coordinator has the keys, which can be many.
+        return tuple(
+            replace(it, changes=tuple(Change(each.revision) for each in it.changes), patterns=(), revision=0)
+            for it in parts
+        )
 
-    def refused_write(self, result: PassResult, kind: ApplyKind) -> Generator[ApplyStep, PassResult, int]:
-        """Return the revision for which a resource without parts is refused; 0 if that is not known."""
-        status, good = self._records.status, self._versions.good
-        if (
-            self._versions.present.resource.parts
-            or good is None
-            or kind is not ApplyKind.CHANGE
-            or not is_refusal(result)
-        ):
-            return 0
-        if status.state == HostState.REFUSED:
-            return status.refused_write  # The version is the same, so the dry runs would be too.
-        return (yield from self._tester.refused_write(status.changes, good))
-
-    def end_pass(self, result: PassResult, before: HostStatus) -> Steps:
+    def end_pass(self, result: PassResult, before: HostStatus) -> PassResult:
         """Test the held parts that are due, and return the result with all held parts.
 
         Only a pass without news tests, because a slow probe would keep the news from the group.
         """
-        records, holds, guidance = self._records, self._versions.holds, self._intake.guidance
-        if records.status.subtrees != before.subtrees:  # So this costs no status of its own.
-            records.note_urgent_keys(bool(guidance.blamed) and not self._versions.lacks_urgent_keys())
+        records, versions, guidance = self._records, self._versions, self._records.guidance
         is_at_rest = records.status.state in _AT_REST and records.attempt is None
-        if (
-            guidance.tests
-            and is_at_rest
-            and before.state in _AT_REST
-            and not getattr(result, "reloaded", False)
-        ):
-            yield from self._tester.test_held(guidance.tests, is_done=records.status.state == HostState.DONE)
-            records.note_released(holds.released)
-        yield from self._survey(guidance.tests)
-        yield from self._check_health(guidance)
-        dry_run_at = self._tester.next_test_at(guidance.tests) if is_at_rest else math.inf
-        self.tests_at = min(dry_run_at, self._survey_at, self._health_at)
-        own = self._versions.files.held
-        records.note_left_out(keys_of(own))
-        of_group = (*self._blamed(), *holds.parts, *self._versions.held_templates)
+        if is_at_rest and before.state in _AT_REST and not getattr(result, "reloaded", False):
+            self._tester.test_held(guidance.tests)
+        self._survey(guidance.tests)
+        self._check_health(guidance)
+        dry_run_at = self._tester.next_test_at(guidance.tests)
+        self.tests_at = min(dry_run_at if is_at_rest else math.inf, self._survey_at, self._health_at)
+        own, of_group = versions.files.held, self._held_by_group()
+        records.note(
+            released=tuple(sorted(name for name, _ in self._tester.released)),
+            left_out=tuple(sorted(keys_of(own)))[:MOST_NAMES],
+        )
         held = (*self._marked(of_group, result), *without_keys(own, keys_of(of_group)))
         if isinstance(result, PassOutcome):
             result = self._with_awaited_trigger(result)
             return result.with_findings(held_parts=held) if held else result
         result.held_parts = held
         return result
+
+    def _held_by_group(self) -> Holds:
+        """Return the group's holds of this host's keys and templates, unless the host runs those writes."""
+        versions = self._versions
+        is_done = self._records.status.state == HostState.DONE
+        lacking = [write for write in versions.own(versions.log.pending) if not (is_done and write.bundle)]
+        names = {name for write in lacking for name in (*write.keys, *write.templates)}
+        ranges = versions.newest.resource.ranges
+        return tuple(
+            part
+            for part in versions.log.whole_holds
+            if names & {*within(part.revisions, ranges), *part.templates}
+        )
 
     def _marked(self, parts: Holds, result: PassResult) -> Holds:
         """Return the holds, with ``is_stopped_elsewhere`` set on stopped writes that this host has not rolled
@@ -108,13 +116,12 @@ class HostParts:
         Such a write does not count as a failure of this host. Nothing is marked if ``result`` shows that the
         host is waiting for something other than a stopped change.
         """
-        records, blamed = self._records, self._blamed()
-        self._rolled_back &= {*keys_of(parts), *records.status.keys}
+        records, versions = self._records, self._versions
+        carried = {key for write in versions.carried for key in write.keys}
+        self._rolled_back &= {*keys_of(parts), *carried}
         if is_rolled_back(result):
-            self._rolled_back.update(records.status.keys)
-        is_only_stopped = records.status.request == ApplyKind.CHANGE and any(
-            each.is_stopped for each in blamed
-        )
+            self._rolled_back.update(carried)
+        is_only_stopped = records.status.request == ApplyKind.CHANGE and not versions.own(versions.log.free)
         if has_kind(result, WAITING) and not is_only_stopped:
             return parts
         return tuple(
@@ -125,15 +132,17 @@ class HostParts:
         )
 
     def _with_awaited_trigger(self, outcome: PassOutcome) -> PassOutcome:
-        """Return ``outcome`` with a note on whether newer writes are waiting for the next put of the trigger
-        key.
+        """Return ``outcome`` with a note on whether newer writes wait for the next put of the trigger key.
 
         The apply itself cannot tell, because it got only the keys as of the latest put.
         """
-        newest, files = self._versions.newest, self._versions.files
-        if not newest.resource.trigger or self._versions.taken is newest:
+        newest = self._versions.newest
+        if not newest.resource.trigger or self._versions.is_v2:
             return outcome
-        are_waiting = newest.seen not in (self._versions.taken.seen, files.keys)
+        are_waiting = newest.seen not in (
+            self._versions.copy.staged(newest.resource.ranges),
+            self._versions.files.keys,
+        )
         return outcome.with_findings(awaits=f"trigger {newest.resource.trigger}" if are_waiting else "")
 
     def watch_health(self) -> None:
@@ -141,53 +150,46 @@ class HostParts:
         self._health_at = min(self._health_at, self._clock() + _HEALTH_EVERY_S)
         self.tests_at = min(self.tests_at, self._health_at)
 
-    def _check_health(self, guidance: Guidance) -> Generator[ApplyStep, PassResult, None]:
-        """Yield a step that runs the health checks if they are due, and record the result in the host's
-        status.
+    def _check_health(self, guidance: Guidance) -> None:
+        """Run the health checks if they are due, and record the result in the host's status.
 
         They are due once when an operator promotes the rollout. They are due periodically while the
         coordinator asks this host to watch its health, or while the last check has failed.
         """
         status, began_at = self._records.status, self._clock()
-        is_watched = status.state == HostState.DONE and (guidance.watches_health or bool(status.health_error))
-        if guidance.promotion not in (0, status.promotion) or (is_watched and began_at >= self._health_at):
-            resource = self._versions.present.resource
-            health = yield ApplyStep(resource, None, ApplyKind.CHANGE, only_checks_health=True)
-            self._records.note_health(guidance.promotion or status.promotion, failure_text(health, resource))
+        is_watched = status.state == HostState.DONE and (guidance.watches_health or bool(status.health.error))
+        if guidance.promotion not in (0, status.health.promotion) or (
+            is_watched and began_at >= self._health_at
+        ):
+            resource = self._versions.newest.resource
+            health = self._runner.run(ApplyStep(resource, None, ApplyKind.CHANGE, only_checks_health=True))
+            self._records.note_health(
+                promotion=guidance.promotion or status.health.promotion, error=failure_text(health, resource)
+            )
             is_watched, self._health_at = True, math.inf
         # Slow checks, as of many upstreams, take no more than half of the time.
         due_at = self._clock() + max(_HEALTH_EVERY_S, self._clock() - began_at)
         self._health_at = min(self._health_at, due_at) if is_watched else math.inf
 
-    def _survey(self, names: tuple[str, ...]) -> Generator[ApplyStep, PassResult, None]:
+    def _survey(self, names: tuple[str, ...]) -> None:
         """From time to time, see whether the stopped parts still have a way back that works."""
         records, versions, now = self._records, self._versions, self._clock()
-        if records.status.state == HostState.DONE:  # The host runs the new keys of the blamed parts.
-            names = tuple(part.name for part in versions.holds.parts if part.name in names)
-        dead = set(records.status.dead_parts).intersection(names)
+        names = tuple(part.name for part in self._held_by_group() if part.name in names) if names else ()
+        dead = set(records.status.health.dead).intersection(names)
         if now >= self._survey_at:
             self._survey_at = math.inf
             if names and records.attempt is None:
-                result = yield ApplyStep(versions.present.resource, None, ApplyKind.CHANGE, surveyed=names)
+                result = self._runner.run(
+                    ApplyStep(versions.newest.resource, None, ApplyKind.CHANGE, surveyed=names)
+                )
                 dead = set(names_in(result))
-        records.note_dead_parts(dead)
+        records.note_health(dead=tuple(sorted(dead)))
         self._survey_at = min(self._survey_at, now + _SURVEY_EVERY_S) if names else math.inf
-
-    def _blamed(self) -> tuple[HeldPart, ...]:
-        """Return the parts that have stopped the open rollout, unless this host has the present keys."""
-        return () if self._records.status.state == HostState.DONE else self._intake.guidance.blamed
 
     def without_held(self, entries: Entries, written: Collection[str]) -> Entries:
         """Return the keys as hosts would take them after a write."""
-        versions, patterns = self._versions, self._records.status.patterns
-        if not patterns or versions.good is None:
+        versions = self._versions
+        if versions.stable is None:
             return entries
-        # The guidance has only the first keys of each write.
-        changed = changed_parts(versions.good, versions.present) if self._blamed() else ()
-        whole = {change.revision: change for part in changed for change in part.changes if change.revision}
-        blamed = (
-            replace(part, changes=tuple(whole.get(each.revision, each) for each in part.changes))
-            for part in self._blamed()
-        )
-        holds = (*versions.holds.parts, *blamed, *versions.files.held)
-        return wanted_with_write(entries, versions.good.entries, holds, written, patterns)
+        holds = (*versions.log.whole_holds, *versions.files.held)
+        return wanted_with_write(entries, versions.stable.entries, holds, written, versions.newest.patterns)

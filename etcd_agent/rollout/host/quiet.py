@@ -1,4 +1,4 @@
-"""Decides when a host writes a status that only names newer keys, which need no rollout. Pure.
+"""Decides when a host writes a status that only names newer keys and bundles, which need no rollout. Pure.
 
 Programs write such keys all the time, and each write would otherwise cause another write on every host.
 """
@@ -8,7 +8,6 @@ from __future__ import annotations
 import enum
 import math
 from dataclasses import replace
-from operator import attrgetter
 
 from etcd_fleet.protocol.codes import HostState
 from etcd_fleet.protocol.records import HostStatus
@@ -25,48 +24,37 @@ class News(enum.Enum):
     ROUTINE = enum.auto()
     """Keys with a lease have changed a file, or other keys have changed none."""
     UNDECIDED = enum.auto()
-    """A running pass has yet to see whether newer staged keys change a file."""
+    """A running pass has yet to see whether a newer bundle changes a file."""
     NONE = enum.auto()
     """Keys with a lease have changed no file."""
 
 
 def news_in(status: HostStatus, written: HostStatus, *, has_other_files: bool, is_in_pass: bool) -> News:
     """Compare a status with the written status."""
-    if status.subtrees.keys() != written.subtrees.keys() or _holds(status) != _holds(written):
+    if status.subtrees.keys() != written.subtrees.keys():
         return News.IMPORTANT
-    if has_other_files and _differ(status, written, "unleased"):
-        return News.IMPORTANT
-    if status.change == written.change:
-        return _news_of_urgent_keys(status, written, has_other_files=has_other_files)
-    if written.state != HostState.DONE or status.is_v2 or _condition(status) != _condition(written):
+    is_lasting = any(
+        not it.has_same_lasting_keys(written.subtrees[name]) for name, it in status.subtrees.items()
+    )
+    if replace(status, subtrees=written.subtrees) == written and not is_lasting:
+        return News.ROUTINE if has_other_files else News.NONE
+    if (
+        written.state != HostState.DONE
+        or (has_other_files and is_lasting)
+        or _condition(status) != _condition(written)
+    ):
         return News.IMPORTANT
     if status.state == HostState.PENDING and is_in_pass:
         return News.UNDECIDED
     return News.ROUTINE if status.state == HostState.DONE else News.IMPORTANT
 
 
-def _news_of_urgent_keys(status: HostStatus, written: HostStatus, *, has_other_files: bool) -> News:
-    """Compare two statuses that name the same staged keys."""
-    if replace(status, subtrees=written.subtrees) != written or _differ(status, written, "since"):
-        return News.IMPORTANT
-    return News.ROUTINE if has_other_files or _differ(status, written, "unleased", "in_store") else News.NONE
-
-
-def _differ(status: HostStatus, written: HostStatus, *fields: str) -> bool:
-    """Whether the versions of any subtree differ in these fields."""
-    read = attrgetter(*fields)
-    return any(read(version) != read(written.subtrees[name]) for name, version in status.subtrees.items())
-
-
-def _holds(status: HostStatus) -> tuple[object, ...]:
-    """Return what the status says about held and failing parts."""
-    holds = status.held_revision, status.released, status.corrected, status.left_out, status.holds_templates
-    return *holds, status.unhealthy_parts, status.dead_parts, status.crash, status.health_error
-
-
-def _condition(status: HostStatus) -> tuple[object, ...]:
-    """Return the fields that newer keys alone do not change."""
-    return status.template, status.error, status.restore_error, status.is_down, status.is_quiet, status.policy
+def _condition(status: HostStatus) -> HostStatus:
+    """Return the status without the fields that newer keys and bundles change although no file does."""
+    health = replace(status.health, failing=None)
+    return replace(
+        status, state="", ticket=0, subtrees={}, hidden=(), bundle=0, running=0, since=0, health=health
+    )
 
 
 class StatusPace:

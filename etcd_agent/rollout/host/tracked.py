@@ -18,8 +18,6 @@ CLAIM_S = 15.0
 """A grant that no pass claims in this time is given back, so that it cannot keep a slot from other hosts."""
 _REPEAT_S = 30.0
 """A request without any answer is written again after this time."""
-_STALE_S = 0.2
-"""A change of a key is reported by itself if no pass has looked at it in this time."""
 _NEVER = math.inf
 
 
@@ -48,7 +46,6 @@ class TrackedResource:
         self._clock = clock
         self._claim_by = _NEVER
         self._repeat_at = _NEVER
-        self._stale_at = _NEVER
 
     # --- events ---
 
@@ -66,25 +63,21 @@ class TrackedResource:
             self._claim_by = self._clock() + CLAIM_S
         if grant.undo != previous.undo:
             self.reconciler.runner.retry_restore_at = 0.0
-        if _announces_other_base(grant, previous) or grant.is_retry or self._has_unseen_answer:
+        if (
+            (grant.is_undo and (grant.undo, True) != (previous.undo, previous.is_undo))
+            or grant.is_retry
+            or self._has_unseen_answer
+        ):
             self.wake()
 
     def take_guidance(self, guidance: Guidance) -> None:
         """Take the guidance from a new assignment, and start a pass if that may take other keys."""
-        previous = self.reconciler.intake.guidance
-        self.reconciler.intake.guide(guidance)
-        self.publisher.refresh = guidance.refresh
-        if previous.up_to and (guidance.up_to, guidance.phase) != (previous.up_to, previous.phase):
-            self.wake()
-        if guidance.held not in (0, previous.held):
-            self.versions.holds.invalidate()
-            self.wake()
-        # A host that refuses the change shows its own error, and a pass would only repeat its probe.
-        shows_blame = guidance.blamed != previous.blamed and not self.records.status.waits_for
+        previous, self.records.guidance = self.records.guidance, guidance
+        is_outdated = guidance.bundle > self.records.status.bundle and guidance.bundle != previous.bundle
         is_asked = guidance.promotion not in (0, previous.promotion)
         if guidance.watches_health and not previous.watches_health:
             self.reconciler.parts.watch_health()
-        if shows_blame or is_asked or (guidance.tests and guidance.tests != previous.tests):
+        if is_outdated or is_asked or (guidance.tests and guidance.tests != previous.tests):
             self.wake()
 
     def plan_status(self, *, repeats: bool) -> None:
@@ -98,23 +91,15 @@ class TrackedResource:
         """Whether the request is answered, and no pass is there to see that."""
         return self.records.is_waiting and self.records.current_grant is not None and not self.is_pass_waiting
 
-    def notice_changed_key(self) -> None:
-        """Start the timer for ``is_stale``. Thread-safe."""
-        self._stale_at = min(self._stale_at, self._clock() + _STALE_S)
-
-    def begin_pass(self, resource: Resource, *, has_keys: bool) -> None:
+    def begin_pass(self, resource: Resource) -> None:
         """Take the newest settings, and give the pass time for its checks before it must claim a grant."""
         self.resource, self._is_in_pass = resource, True
         if self._claim_by < _NEVER:
             self._claim_by = self._clock() + CLAIM_S + resource.check.timeout_s + resource.probe_limit_s
-        if has_keys:
-            self._stale_at = _NEVER
 
-    def end_pass(self, *, has_keys: bool) -> None:
-        """Clear ``is_stale`` unless a key has changed during the pass, and stop the timer of a void grant."""
+    def end_pass(self) -> None:
+        """Stop the timer of a grant that has become void."""
         self._is_in_pass = False
-        if has_keys and self._stale_at == _NEVER:
-            self.records.note_stale(False)
         if self.records.current_grant is None:
             self.stop_claim_timer()
 
@@ -131,8 +116,6 @@ class TrackedResource:
     def run_timers(self, now: float) -> bool:
         """Act on the timers that have run out. Returns whether an unanswered request is to be repeated."""
         records, runner = self.records, self.reconciler.runner
-        if now >= self._stale_at:
-            records.note_stale(True)
         if now >= self._claim_by:
             self.stop_claim_timer()
             if records.may_take_slot and records.attempt is None:
@@ -140,9 +123,6 @@ class TrackedResource:
             self.wake()
         if 0 < runner.retry_restore_at <= now:
             runner.retry_restore_at = 0.0
-            self.wake()
-        if now >= self.reconciler.intake.looks_again_at:
-            self.reconciler.intake.looks_again_at = _NEVER
             self.wake()
         if now >= self.reconciler.parts.tests_at:
             self.reconciler.parts.tests_at = _NEVER
@@ -156,18 +136,10 @@ class TrackedResource:
         """Return when the next timer runs out; infinity if none runs."""
         times = [
             self._claim_by,
-            self._stale_at,
             self.reconciler.runner.retry_restore_at,
             self.publisher.status_due_at,
-            self.reconciler.intake.looks_again_at,
             self.reconciler.parts.tests_at,
         ]
         if self.records.is_waiting:
             times.append(self._repeat_at)
         return min((time for time in times if time > now), default=_NEVER)
-
-
-def _announces_other_base(grant: Grant, previous: Grant) -> bool:
-    """Whether a grant sends the host to the last good state, and the previous one did not say the same."""
-    now, before = ((each.last_good, each.is_undo, each.undo) for each in (grant, previous))
-    return grant.last_good != 0 and now != before

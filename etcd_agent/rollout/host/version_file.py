@@ -11,7 +11,7 @@ from etcd_agent.disk.files import FileSystem
 from etcd_agent.model.definitions import Definition, definition_of, with_definition
 from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion, json_with_versions
-from etcd_fleet.protocol.holds import HeldValues
+from etcd_fleet.protocol.template_names import shaping_name
 
 logger = logging.getLogger(__name__)
 
@@ -59,7 +59,10 @@ class VersionFile:
         """The version of a step that has begun and is not finished."""
         self.held = ""
         """Names the version that an operator has rolled back on this host."""
-        self.held_values = HeldValues({})
+        self.retried = 0
+        """The revision of the latest request for a retry that the host has carried out."""
+        self.stable_templates: list[str] = []
+        """The names of the templates that the host has had in stable bundles, the latest first."""
         self._definitions: dict[str, Definition] = {}
         """The definitions that the host has run, by name; the one that was last used comes last."""
         self._file = file
@@ -67,8 +70,6 @@ class VersionFile:
         self._written = file.read()
         self._at_rest: tuple[dict[str, Any], HostVersion] | None = None
         """What ``save`` has last written beside ``current``, and that version; None if there was a target."""
-        self.is_new = not self._written
-        """The agent has found no file."""
         try:
             self._parse(json.loads(self._written or b"{}"), resource)
         except (ValueError, KeyError, TypeError, AttributeError) as error:
@@ -81,9 +82,10 @@ class VersionFile:
     def _parse(self, document: Any, present: Resource) -> None:
         """Set the attributes from the file's JSON."""
         self.held = document.get("held", "")
-        self.held_values = HeldValues(document.get("held_values", {}))
+        self.retried = int(document.get("retried", 0))
         self.files_hash = document.get("hash", "")
         self._definitions = document.get("definitions", {})
+        self.stable_templates = list(document.get("stable", self.templates))
         self.current = self._parse_version(document.get("current"), present)
         self.target = self._parse_version(document.get("target"), present)
 
@@ -95,10 +97,22 @@ class VersionFile:
             saved, with_definition(present, self._definitions[saved["template"]])
         )
 
+    @property
+    def templates(self) -> list[str]:
+        """The names of the templates that the host has run, the latest first."""
+        return list(dict.fromkeys(map(shaping_name, reversed(self._definitions))))
+
     def resource_with(self, template: str, present: Resource) -> Resource | None:
         """Return the present resource with the saved definition of this name; None if there is none."""
-        definition = self._definitions.get(template)
-        return with_definition(present, definition) if definition else None
+        definitions = (each for name, each in self._definitions.items() if shaping_name(name) == template)
+        return with_definition(present, found) if (found := next(definitions, None)) else None
+
+    def note_stable(self, version: HostVersion) -> None:
+        """Note the templates of the stable bundle. The next ``save`` records them."""
+        name = shaping_name(version.template)
+        if self.stable_templates[:1] != [name]:
+            self.stable_templates = list(dict.fromkeys([name, *self.stable_templates]))[:_KEPT_DEFINITIONS]
+            self._definitions.setdefault(version.template, definition_of(version.resource))
 
     def save(self) -> None:
         """Write the file if more than heartbeats has changed. Raises FilesError.
@@ -106,8 +120,7 @@ class VersionFile:
         After a restart, the first pass takes those from the store again.
         """
         document: dict[str, Any] = {"hash": self.files_hash, "held": self.held}
-        if self.held_values.digests:
-            document["held_values"] = self.held_values.digests
+        document |= {"retried": self.retried, "stable": self.stable_templates}
         versions = {}
         for name, version in (("current", self.current), ("target", self.target)):
             if version is None:

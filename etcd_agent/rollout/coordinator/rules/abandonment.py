@@ -15,9 +15,7 @@ def is_removed(decision: Decision) -> bool:
     observed, group = decision.observed, decision.group
     if observed.statuses:
         return False
-    has_had_it = any(
-        member in observed.exposures or decision.stored.good_template(member) for member in group.members
-    )
+    has_had_it = not observed.exposures.keys().isdisjoint(group.members)
     return has_had_it or not group.living_hosts().isdisjoint([*decision.failures, *decision.progress.failed])
 
 

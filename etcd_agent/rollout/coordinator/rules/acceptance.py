@@ -1,83 +1,65 @@
-"""Ends a rollout whose hosts are done, and makes what they run the last good state."""
+"""Makes the writes of the candidate stable, at the end of their rollout or because they change no file."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
-from typing import NamedTuple
 
+from etcd_agent.rollout.coordinator.rules import candidates, writes
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
-from etcd_fleet.protocol.codes import Reason, RolloutResult
-from etcd_fleet.protocol.records import MOST_NAMES, Version
-from etcd_fleet.protocol.subtrees import KeySubtree, root_of
-from etcd_fleet.protocol.template_names import is_templates_root, templates_root
-
-_KEPT_ABSENT_HOSTS = 100
+from etcd_fleet.protocol.codes import HostState, Reason, RolloutResult
+from etcd_fleet.protocol.group_log import Write
+from etcd_fleet.protocol.records import MOST_NAMES
 
 
-class RunningVersions(NamedTuple):
-    """What some members run."""
+def _visible(decision: Decision, members: Iterable[str], write: Write) -> set[str]:
+    """Return the keys of a write that reach any of these members. Hosts that read alike are asked once."""
+    observed = decision.observed
+    kinds = {
+        (observed.roots[member], observed.statuses[member].hidden, observed.statuses[member].template): member
+        for member in members
+    }
+    return set[str]().union(*(observed.visible_keys(member, write) for member in kinds.values()))
 
-    by_root: dict[str, Version]
-    """The newest version of each root that any of them follows."""
-    unproven: set[str]
-    """The changed roots that none has tested: a layer hides the change, or the service is down."""
 
-
-def versions_run_by(decision: Decision, members: Iterable[str]) -> RunningVersions:
-    """Return what these members run. They must be done with their present versions."""
-    newest: dict[str, Version] = {}
-    ranks: dict[str, tuple[int, ...]] = {}
-    proven = set()
-    for member in sorted(members):
-        status = decision.observed.statuses[member]
-        for subtree_id, version in status.subtrees.items():
-            root = root_of(subtree_id)
-            rank = (bool(version.urgent), *version.recency)  # One that names its urgent keys comes first.
-            if root not in newest or rank > ranks[root]:
-                newest[root], ranks[root] = replace(version, subtree=subtree_id), rank
-            if root not in status.shadowed and not status.error:
-                proven.add(root)
-    changed = {root for root, version in newest.items() if version.name != decision.stored.good_name(root)}
-    return RunningVersions(newest, unproven=changed - proven)
+def _is_proven(decision: Decision, write: Write, done: Collection[str]) -> bool:
+    """Whether a working service has run the write, with each of its keys that reaches a living host."""
+    statuses = decision.observed.statuses
+    run = _visible(decision, (member for member in done if not statuses[member].error), write)
+    return bool(run) and run >= _visible(decision, statuses, write)
 
 
 def can_finish(decision: Decision, tally: Tally) -> bool:
     """Whether the rollout can end without giving any host a part of the change that has run nowhere.
 
-    Hosts that lack the change, dead ones too, later take the last good state without a stage.
+    Hosts that lack the change, dead ones too, later take the stable bundle without a stage.
     """
     observed, done = decision.observed, {*tally.tested, *tally.untouched}
-    running = versions_run_by(decision, done)
     lacking = [
-        member for member, status in observed.statuses.items() if status.is_change and member not in done
+        each
+        for each in observed.statuses.keys() - done
+        if observed.carried_for(each) or not decision.log.stable
     ]
-    run_by_nobody = set(map(root_of, observed.targets)) - running.by_root.keys()
-    if (running.unproven | run_by_nobody) & observed.roots(lacking):
-        return False
-    if running.unproven and tally.dead:
+    unproven = [write for write in decision.log.carried if not _is_proven(decision, write, done)]
+    if any(tally.dead or _visible(decision, lacking, write) for write in unproven):
         return False
     if tally.tested:
         return True
-    has_never_passed = not decision.stored.last_good and not tally.has_passed
-    if tally.dead and has_never_passed:
-        return False
-    return not lacking
+    has_never_passed = not decision.log.stable and not tally.has_passed
+    return not lacking and not (tally.dead and has_never_passed)
 
 
 def finish(decision: Decision, tally: Tally) -> None:
-    """End the rollout, accept what the finished members run, and clear all exposures.
+    """End the rollout, make its proven writes stable, and clear all exposures.
 
     It is completed if a host has the change, and withdrawn if no file differs any longer.
     """
-    observed, done = decision.observed, {*tally.tested, *tally.untouched}
-    running = versions_run_by(decision, done)
+    observed, done, log = decision.observed, {*tally.tested, *tally.untouched}, decision.log
     is_completed = bool(tally.tested or tally.dead)
-    if tally.tested or not running.unproven:
-        accept_all(decision, running, done, rollout=decision.progress.number if is_completed else 0)
+    proven = [write for write in log.carried if not log.stable or _is_proven(decision, write, done)]
+    _accept(decision, proven, candidates.writes_of_rollout(decision) if is_completed else ())
     decision.clear_exposures(observed.exposures)
-    _forget_absent_hosts(decision)
     failed = (*decision.progress.failed, *observed.some_hosts(tally.unfinished))[:MOST_NAMES]
     decision.progress = replace(decision.progress, known_hosts=observed.living_count, failed=failed)
 
@@ -93,50 +75,58 @@ def finish(decision: Decision, tally: Tally) -> None:
         decision.end_rollout(RolloutResult.COMPLETED)
 
 
-def _forget_absent_hosts(decision: Decision) -> None:
-    """Delete the last good templates of all absent members once they far outnumber the living ones.
-
-    Hosts that come and go would leave records without end. One that returns keeps the templates that it runs.
-    """
-    living = set(map(templates_root, decision.observed.statuses))
-    absent = [root for root in decision.stored.last_good if is_templates_root(root) and root not in living]
-    if len(absent) > _KEPT_ABSENT_HOSTS + len(living):
-        for root in absent:
-            decision.delete(
-                decision.paths.last_good(decision.resource, decision.stored.good_version(root).subtree)
-            )
-
-
-def accept_all(
-    decision: Decision, running: RunningVersions, members: Iterable[str], rollout: int = 0
-) -> None:
-    """Make the running versions, and the deployed templates of these members, the last good ones."""
-    for version in running.by_root.values():
-        accept(decision, version, rollout)
-    for member in members:
-        template = decision.observed.statuses[member].template
-        if template and template != decision.stored.good_template(member):
-            accept_templates(decision, member, template, rollout)
-
-
-def accept_templates(decision: Decision, member: str, template: str, rollout: int = 0) -> None:
-    """Make the templates of this name the last good ones of a member."""
-    accept(decision, Version(template, subtree=KeySubtree(templates_root(member)).id), rollout)
-
-
-def accept(decision: Decision, version: Version, rollout: int = 0) -> None:
-    """Make a version the last good one of its root, unless it is that already.
-
-    The version of a new rollout is added to the earlier ones. Without a rollout it takes the place of the
-    last good one, so that an undo still takes back the last real change.
-    """
-    root = root_of(version.subtree)
-    good, recorded = decision.stored.good_version(root), decision.stored.last_good.get(root, ())
-    is_same = version.has_same_lasting_keys(good) if version.urgent else version.name == good.name
-    if version.subtree == good.subtree and is_same and version.in_store == good.in_store:
+def accept_without_rollout(decision: Decision) -> None:
+    """Make the writes stable that have changed no file on any of their readers."""
+    observed, log = decision.observed, decision.log
+    if decision.progress.is_open or not log.candidate or not observed.statuses:
         return
-    is_of_new_rollout = rollout not in (0, good.rollout) and not (is_same and version.subtree == good.subtree)
-    earlier = recorded if is_of_new_rollout else recorded[1:]
-    decision.put_last_good(
-        (replace(version, rollout=rollout if is_of_new_rollout else good.rollout), *earlier)
+    if not log.stable:
+        if all(
+            observed.is_done(member) and not observed.statuses[member].error for member in observed.statuses
+        ):
+            _accept(decision, log.carried, ())
+        return
+
+    def has_run(member: str, write: Write) -> bool:
+        status = observed.statuses[member]
+        return status.state == HostState.DONE and status.bundle >= max(write.bundle, log.withdrawn)
+
+    pairs = ((write, observed.readers_of(write)) for write in log.carried)
+    silent = [
+        write
+        for write, readers in pairs
+        if all(has_run(member, write) for member in readers) and _is_proven(decision, write, readers)
+    ]
+    if silent:
+        _accept(decision, silent, ())
+
+
+def _accept(decision: Decision, proven: Collection[Write], of_rollout: Collection[Write]) -> None:
+    """Make proven writes stable, except those that follow a pending write to one of their keys."""
+    log, number = decision.log, decision.next_number
+    accepted, own, staying = set(map(id, proven)), set(map(id, of_rollout)), set[str]()
+    changed = []
+    for write in log.writes:
+        is_accepted = id(write) in accepted and staying.isdisjoint(write.keys)
+        rollout = decision.progress.number if id(write) in own else 0
+        changed.append(replace(write, stable=number, rollout=rollout, undone=0) if is_accepted else write)
+        staying.update(() if changed[-1].stable else write.keys)
+    if not log.stable:  # No undo goes back before the first bundle.
+        decision.put_bases(writes.folded(decision.bases, [write for write in changed if write.stable]))
+        changed = [write for write in changed if not write.stable]
+    elif changed == list(log.writes):
+        return
+    remaining = [write for write in changed if not write.stable]
+    pending = {key for write in remaining for key in write.keys}
+    names = {name for write in remaining for name in write.templates}
+    has_waiting_writes = any(write in log.free for write in remaining)
+    decision.change_log(
+        writes=tuple(changed),
+        holds=tuple(
+            it for it in log.holds if pending.intersection(it.keys) or names.intersection(it.templates)
+        ),
+        stable=number,
+        candidate=log.candidate if any(write.bundle for write in remaining) else 0,
+        replacements=log.replacements if has_waiting_writes else 0,
+        corrected=(),
     )

@@ -43,7 +43,7 @@ class Admission:
         }
         self._exposures = decision.observed.exposures
         self._tally = tally
-        self._is_first_rollout = not decision.stored.last_good
+        self._is_first_rollout = not decision.log.stable
         self._has_pause = any(wave.pause for wave in decision.policy.waves)
         self._is_last = self._progress.stage == self._progress.last_stage
 
@@ -66,7 +66,7 @@ class Admission:
         """How many further hosts may be exposed. The last stage has a place for each."""
         if self._is_last:
             return self.size
-        exposed = max(len(self._exposures), self._progress.inherited or 0)
+        exposed = len(self._exposures)
         about_to_be = len(self.granted.keys() - self._exposures.keys())
         return max(0, self.size - exposed - about_to_be)
 
@@ -90,7 +90,7 @@ class Admission:
 
     def _lacks_files(self, member: str) -> bool:
         """Whether the member is new, and has not been able to load the last good state."""
-        return not self._observed.statuses[member].applied and not self._is_first_rollout
+        return self._observed.statuses[member].running is None and not self._is_first_rollout
 
     def _has_valid_grant(self, member: str) -> bool:
         """Whether a grant is out for this rollout and for the member's present ticket."""
@@ -152,7 +152,7 @@ class Admission:
     def _cannot_test(self, member: str) -> bool:
         """Whether the member's service is down for a reason that no change repairs, or has no files."""
         status = self._observed.statuses[member]
-        return self._lacks_files(member) or (status.is_down and not status.failing)
+        return self._lacks_files(member) or (status.health.is_down and not status.health.failing)
 
     def _must_exposed_go_first(self) -> bool:
         """Whether nobody has baked the present version, and a busy exposed member has not begun with it."""
@@ -178,7 +178,7 @@ class Admission:
             ranks[member] = (
                 self._cannot_test(member),
                 not is_canary,
-                not status.failing,
+                not status.health.failing,
                 seen_in_zone[record.zone],
                 record.zone,
             )

@@ -1,6 +1,6 @@
 """Moves an open rollout on: to its next stage, to a pause or a block, or to its end.
 
-A stage begins in three places: the first one with the rollout (``changes.py``) or after a resumed undo, a
+A stage begins in three places: the first one with the rollout (``candidates.py``) or after a resumed undo, a
 later one by itself in ``_enter_due_stage``, or at an operator's request in ``_promote``.
 """
 
@@ -113,10 +113,10 @@ def _are_hosts_healthy(decision: Decision, tally: Tally, request: RolloutRequest
         return True
     statuses = decision.observed.statuses
     asked = decision.group.revision_of(decision.paths.promotion(decision.resource))
-    if any(each.promotion == asked and each.health_error for each in statuses.values()):
+    if any(each.health.promotion == asked and each.health.error for each in statuses.values()):
         return False
     decision.asked_for_health = {
-        member: asked for member in tally.tested if statuses[member].promotion != asked
+        member: asked for member in tally.tested if statuses[member].health.promotion != asked
     }
     return not decision.asked_for_health
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from etcd_fleet.protocol.codes import State
-from etcd_fleet.protocol.records import Version
+from etcd_fleet.protocol.group_log import Write
 from etcd_fleet.protocol.reports import ResourceReport, has_applied
-from etcd_fleet.protocol.subtrees import overlap, root_of
 
 
 class CanaryState(Enum):
@@ -32,14 +31,14 @@ class AbsentCanary:
     reports: Mapping[str, ResourceReport] = field(default_factory=dict)
     """Its last report about each resource."""
 
-    def state(self, resource: str, targets: Mapping[str, Version]) -> CanaryState:
-        """Return how far it is with the versions that the resource's rollout carries."""
+    def state(self, resource: str, carried: Sequence[Write]) -> CanaryState:
+        """Return how far it is with the writes of the resource's candidate."""
         if not self.reports:
             return CanaryState.AWAITED
         report = self.reports.get(resource)
         if report is None:
             return CanaryState.UNAFFECTED
-        writes = [target.since for subtree_id, target in targets.items() if _follows(report, subtree_id)]
+        writes = [write.revision for write in carried if _follows(report, write)]
         if not writes:
             return CanaryState.UNAFFECTED
         if has_applied(report, max(writes)):
@@ -49,7 +48,7 @@ class AbsentCanary:
         return CanaryState.REFUSES if report.get("state") == State.FAILED else CanaryState.AWAITED
 
 
-def _follows(report: ResourceReport, subtree_id: str) -> bool:
-    """Whether the reported resource reads keys of the subtree. That is assumed if the report does not say."""
+def _follows(report: ResourceReport, write: Write) -> bool:
+    """Whether the reported resource reads keys of the write. That is assumed if the report does not say."""
     roots = report.get("keys")
-    return not isinstance(roots, list) or any(overlap(root_of(subtree_id), str(root)) for root in roots)
+    return not isinstance(roots, list) or write.is_read_with(set(map(str, roots)))

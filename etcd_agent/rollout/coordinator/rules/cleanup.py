@@ -61,9 +61,7 @@ def _refuses(status: HostStatus) -> bool:
 def _is_out_of_rollout(decision: Decision, member: str) -> bool:
     """Whether an exposed member is back in the last good state, and the remaining writes do not affect it."""
     observed, exposure = decision.observed, decision.stored.exposures[member]
-    if not observed.is_done(member) or exposure.is_baking or member in observed.new_templates:
-        return False
-    return not decision.stored.is_off_last_good(member)
+    return observed.is_done(member) and not (exposure.is_baking or exposure.has_baked)
 
 
 def delete_outdated_records(decision: Decision) -> None:
@@ -83,6 +81,9 @@ def delete_outdated_records(decision: Decision) -> None:
         decision.clear_exposures(stored.exposures.keys() - stored.statuses.keys())
     elif decision.progress.reason_code == Reason.STAGE_FULL:
         decision.clear_exposures(filter(partial(_is_out_of_rollout, decision), stored.exposures))
+    for key in stored.earlier_records:  # ``migration.py`` has taken them into the log.
+        if decision.log.number:
+            decision.delete(key)
     if decision.has_begun_rollout:
         _delete_unused_key_lists(decision)
 
@@ -96,13 +97,10 @@ def _has_retry_failed(decision: Decision) -> bool:
 
 
 def _delete_unused_key_lists(decision: Decision) -> None:
-    """Delete the lists that no record names. A recent one stays, because its status may be on its way."""
+    """Delete the lists that no record names."""
     stored = decision.stored
     if not stored.key_lists:
         return
-    named = {status.key_list for status in stored.statuses.values()}
-    named |= {rollout.key_list for rollout in stored.rollouts()} | decision.named_key_lists
+    named = {rollout.key_list for rollout in stored.rollouts()} | decision.named_key_lists
     for name in stored.key_lists.keys() - named:
-        key = decision.paths.key_list(decision.resource, name)
-        if decision.group.revision_of(key) < decision.progress.revision:
-            decision.delete(key)
+        decision.delete(decision.paths.key_list(decision.resource, name))

@@ -9,23 +9,21 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules import (
+    acceptance,
     advice,
-    blame,
-    changes,
+    candidates,
     cleanup,
     failures,
     grants,
     guidance,
-    held_parts,
     late_failures,
-    silent_changes,
+    stops,
     undo,
+    writes,
 )
 from etcd_agent.rollout.coordinator.rules.advance import advance
 from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext
-from etcd_agent.rollout.coordinator.rules.waves import size_of
 from etcd_fleet.protocol.policy import stages_of
-from etcd_fleet.state import earlier_records
 from etcd_fleet.state.group import Group
 
 
@@ -34,47 +32,49 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     decision = Decision(group, resource, context)
     if group.awaits_upgrade:
         grants.answer_during_upgrade(decision)
+        decision.put_log()
+        guidance.guide_members(decision)
         return decision
-    _complete_records(decision)
+    for member, exposure in decision.observed.exposures.items() - decision.stored.exposures.items():
+        decision.put_exposure(member, exposure)  # The resource was renamed.
+    _number_earlier_rollout(decision)
     _record_settings(decision)
-    # Each changes the versions or the exposed hosts, which the other rules must first see in the store.
-    first = (
-        held_parts.hold_if_overtaken,
-        undo.begin_if_requested,
-        late_failures.undo_earlier,
-        undo.cancel_if_refused,
-        undo.end_if_over,
-    )
-    have_holds_changed = held_parts.update(decision)
-    if not (have_holds_changed or any(rule(decision) for rule in first)):
-        changes.follow(decision)
+    candidates.log_deployments(decision)
+    stops.release(decision)
+    stops.stop_failed(decision, stops.stopping_failures(decision))
+    # Each changes the requests or the exposed hosts, which the other rules must first see in the store.
+    first = (undo.begin_if_requested, late_failures.request_undo, undo.cancel_if_refused, undo.end_if_over)
+    if not any(rule(decision) for rule in first):
+        if decision.stored.undo is None and decision.paths.undo(resource) not in decision.writes:
+            candidates.cut(decision)
+        candidates.follow(decision)
         failures.update_failures_and_halt(decision)
         if decision.progress.is_open:
             advance(decision)
-            blame.record(decision)
+            stops.record(decision)
             advice.refine(decision)
-        elif decision.observed.statuses:
-            late_failures.undo_latest(decision)
         if not decision.has_ended_rollout:
-            silent_changes.accept_without_rollout(decision)
+            acceptance.accept_without_rollout(decision)
         grants.answer_members(decision)
         cleanup.list_lagging_hosts(decision)
+    if decision.log.writes != decision.stored.log.writes:
+        log, bases = writes.trimmed(decision.log, decision.bases)
+        decision.change_log(writes=log.writes)
+        decision.put_bases(bases)
+    decision.put_log()
     guidance.guide_members(decision)
     decision.put_progress()
-    if not have_holds_changed:  # Otherwise no rule has looked at the requests yet.
-        cleanup.delete_outdated_records(decision)
+    cleanup.delete_outdated_records(decision)
     return decision
 
 
-def _complete_records(decision: Decision) -> None:
-    """Record what could only be inferred: from an old record, and after the resource was renamed."""
-    progress, observed = decision.progress, decision.observed
-    if earlier_records.needs_takeover(progress) and observed.statuses:
-        stages = stages_of(decision.policy)
-        wave = stages[min(progress.stage, len(stages) - 1)]
-        decision.progress = earlier_records.take_over(progress, size_of(wave, progress.followers))
-    for member, exposure in observed.exposures.items() - decision.stored.exposures.items():
-        decision.put_exposure(member, exposure)
+def _number_earlier_rollout(decision: Decision) -> None:
+    """Tie an open rollout of an earlier release, and the tests of its hosts, to the migrated candidate."""
+    progress, bundle = decision.progress, decision.log.candidate
+    if progress.is_open and not progress.bundle and bundle and not progress.is_undone:
+        decision.progress = replace(progress, bundle=bundle)
+        for member, exposure in decision.stored.exposures.items():
+            decision.put_exposure(member, replace(exposure, bundle=bundle))
 
 
 def _record_settings(decision: Decision) -> None:

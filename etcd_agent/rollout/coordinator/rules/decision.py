@@ -3,27 +3,20 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Set
+from dataclasses import dataclass, replace
+from typing import Any
 
 from etcd_agent.rollout.coordinator.rules.canaries import AbsentCanary
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.waves import slots_of
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice
+from etcd_fleet.protocol.group_log import Base, GroupLog, merged, pack
+from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.key_lists import shortened
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import (
-    Change,
-    Exposure,
-    Grant,
-    Guidance,
-    HostFailure,
-    KeyAt,
-    LastGood,
-    Version,
-)
-from etcd_fleet.protocol.subtrees import root_of
+from etcd_fleet.protocol.records import MOST_NAMES, Exposure, Grant, Guidance, HostFailure
 from etcd_fleet.state.group import Group
 
 _HISTORY = 50
@@ -34,7 +27,7 @@ _HISTORY = 50
 class RecordWrite:
     """A put or a deletion that the coordinator is to make."""
 
-    value: str | None
+    value: str | bytes | None
     """The new value; None deletes the key."""
     is_guarded: bool = False
     """Others write this key too, so the write is skipped if the key has changed since it was read."""
@@ -55,8 +48,14 @@ class DecisionContext:
     of several resources exposes the same hosts in each."""
     absent_canaries: Mapping[str, AbsentCanary]
     """What is known of the hosts that earlier decisions have put into ``canaries_to_look_up``."""
-    find_writes: Callable[[Collection[KeyAt]], Mapping[KeyAt, Change]]
-    """Returns the last write of each key up to its revision, with author and note, where that is known."""
+    log: GroupLog
+    """The resource's log, with the writes that the coordinator has just read."""
+    bases: Mapping[str, Base]
+    """The bases that belong to that log, by root."""
+    retries: Mapping[str, int]
+    """The requests to retry stopped writes: a key of each, with the revision of the request."""
+    rested_s: float
+    """For how long the coordinator has logged no write."""
 
 
 class Decision:
@@ -69,10 +68,13 @@ class Decision:
         self.resource = resource
         self.context = context
         self.stored = group.resources[resource]
-        self.observed = ObservedState(group, resource)
-        self.policy = self.observed.policy
 
         # What later rules take from earlier ones.
+        self.log = context.log
+        """The log as it will be written. Only ``change_log`` changes it."""
+        self.bases = dict(context.bases)
+        self.observed = ObservedState(group, resource, self.log)
+        self.policy = self.observed.policy
         self.progress = self.stored.progress
         """The rollout as it will be written."""
         self.halt = group.halt
@@ -88,7 +90,7 @@ class Decision:
         self.without_bake: set[str] = set()
         """Those of them that have no bake time."""
         self.sent_back: set[str] = set()
-        """The members that must return to the last good state, even if they are exposed."""
+        """The members that must return to the stable bundle, even if they are exposed."""
         self.asked_for_health: dict[str, int] = {}
         """The members whose health checks a promotion waits for, each with the revision of its request."""
 
@@ -103,6 +105,16 @@ class Decision:
         self.max_slots = slots_of(self.policy, self.observed.living_count)
         self.canaries_to_look_up: tuple[str, ...] = ()
         """The named canaries that are no members, and whose reports the next decision needs."""
+
+    @property
+    def next_number(self) -> int:
+        """The number that the log gets if this decision changes it, and so that of each bundle that it cuts."""
+        return self.stored.log.number + 1
+
+    @property
+    def base(self) -> dict[str, int]:
+        """The keys of all bases."""
+        return merged(self.bases)
 
     @property
     def has_begun_rollout(self) -> bool:
@@ -146,6 +158,32 @@ class Decision:
         """Plan to delete a key."""
         self.writes[key] = RecordWrite(None, is_guarded)
 
+    def change_log(self, *, is_withdrawal: bool = False, **fields: Any) -> None:
+        """Set fields of the log. After a withdrawal, each member must read it again before it counts."""
+        if is_withdrawal:
+            fields["withdrawn"] = self.next_number
+        if changed := {name: value for name, value in fields.items() if value != getattr(self.log, name)}:
+            self.log = replace(self.log, **changed)
+            if "writes" in changed or is_withdrawal or "candidate" in changed:
+                self.observed = ObservedState(self.group, self.resource, self.log)
+
+    def put_bases(self, bases: Mapping[str, Base]) -> None:
+        """Replace the bases of these roots."""
+        self.bases |= bases
+
+    def put_log(self) -> None:
+        """Plan to write the bases that have changed, and then the log if anything has."""
+        stored, number = self.stored, self.next_number
+        for root in sorted(self.bases.keys() | stored.bases.keys()) if self.bases != stored.bases else ():
+            if (base := self.bases.get(root)) != stored.bases.get(root):
+                self.writes[self.paths.base(self.resource, root)] = RecordWrite(pack(base) if base else None)
+                self.change_log(based=number)
+        if self.log != stored.log:
+            self.change_log(
+                number=number, held=number if self.log.holds != stored.log.holds else self.log.held
+            )
+            self.writes[self.paths.log(self.resource)] = RecordWrite(pack(self.log))
+
     def put_progress(self) -> None:
         """Plan to write the rollout if it has changed. Keys that no list can hold are no change."""
         stored = self.stored.progress
@@ -169,14 +207,6 @@ class Decision:
         for member in members:
             self.delete(self.paths.exposure(self.resource, member))
 
-    def put_last_good(self, versions: Sequence[Version]) -> None:
-        """Plan to replace the versions of one root. The first becomes the last good one."""
-        subtree_id = versions[0].subtree
-        self.put(self.paths.last_good(self.resource, subtree_id), LastGood.of(versions))
-        former = self.stored.good_version(root_of(subtree_id))
-        if former.name and former.subtree != subtree_id:  # The record moves to another key.
-            self.delete(self.paths.last_good(self.resource, former.subtree))
-
     def command(self, verb: str) -> str:
         """Return the command line with which an operator promotes or undoes this rollout."""
         options = ["--resource", self.resource, "--rollout", str(self.progress.number)]
@@ -186,7 +216,7 @@ class Decision:
         self, phase: RolloutPhase, reason: Reason, text: str, *, advice: str = "", waiting: Iterable[str] = ()
     ) -> None:
         """Set what operators see of the open rollout. That stops no host: only ``admitted`` lets one go."""
-        if not self.stored.last_good and advice.startswith(self.command("undo")):
+        if not self.log.stable and advice.startswith(self.command("undo")):
             advice = "correct the keys or the templates"  # A first rollout has nothing to return to.
         self.progress = self.progress.in_phase(
             phase, reason, text, advice=advice, waiting=waiting, now=self.context.now
@@ -194,7 +224,8 @@ class Decision:
 
     def end_rollout(self, result: RolloutResult, reason: Reason = Reason.NONE, text: str = "") -> None:
         """End the rollout, add it to the history, and drop the oldest one from there."""
-        self.progress = self.progress.ended_with(
+        held = keys_of(self.log.whole_holds).intersection(self.progress.keys)
+        self.progress = replace(self.progress, overtaken=tuple(sorted(held))[:MOST_NAMES]).ended_with(
             result, reason, text, revision=self.group.revision, now=self.context.now
         )
         number = self.progress.number

@@ -6,23 +6,14 @@ of their resource, which shows only in its phase.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import replace
 
+from etcd_agent.rollout.coordinator.rules import stops
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_agent.rollout.coordinator.rules.observed import is_of_present_version
 from etcd_agent.rollout.coordinator.rules.tally import Tally
 from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitNotice, WaitReason
-from etcd_fleet.protocol.records import (
-    ON_FAILURE,
-    Halt,
-    HostFailure,
-    HostStatus,
-    RolloutRequest,
-    describe_rollback,
-)
-from etcd_fleet.protocol.template_names import text_hash
-from etcd_fleet.state import earlier_records
+from etcd_fleet.protocol.group_log import merged
+from etcd_fleet.protocol.records import Halt, HeldPart, HostFailure, describe_rollback
 
 _FAILS_ANYWAY = "fails with the old value too; the change is tried again when it works"
 
@@ -45,48 +36,37 @@ def update_failures_and_halt(decision: Decision) -> None:
 
 
 def _sort_out_failures(decision: Decision) -> None:
-    """Keep the failures of the present version, and delete those of earlier ones.
-
-    Blamed writes are held when a member asks for a newer version, so their failure stays until then.
-    """
-    observed = decision.observed
-    is_version_known = observed.have_all_looked or any(map(observed.wants_change, observed.statuses))
-    statuses = {observed.host_of(member): observed.statuses[member] for member in observed.up_to_date}
+    """Keep the failures with files that hosts are still asked to run, or that are undone; delete the others."""
+    observed, log, progress = decision.observed, decision.log, decision.progress
+    members = {observed.host_of(member): member for member in observed.up_to_date}
     for host, failure in decision.stored.failures.items():
-        if host in statuses:
-            counts = is_of_present_version(failure, statuses[host])
+        own = [write for write in log.writes if failure.names(write)]
+        is_in_bundle = not own or any(write.stable or write.bundle for write in own)
+        if host in members:
+            is_present = (
+                observed.statuses[members[host]].since or observed.due(members[host])
+            ) <= failure.bundle
         else:
-            counts = _counts_without_its_host(decision, failure, statuses.values())
-        if counts:
+            is_present = failure.bundle >= progress.bundle or failure.rollout == progress.number
+        key = decision.paths.failure(decision.resource, host)
+        if key not in decision.writes and ((is_in_bundle and is_present) or progress.is_undo_in_force):
             decision.failures[host] = failure
-        elif is_version_known or not (failure.blamed or decision.progress.templates):
-            decision.delete(decision.paths.failure(decision.resource, host), is_guarded=True)
+        else:
+            decision.delete(key, is_guarded=True)
 
 
 def _take_failures_before_renaming(decision: Decision) -> None:
     """Let the failures of a former resource with the same keys count, so that no host tries them again."""
-    observed = decision.observed
-    roots = observed.roots(observed.statuses)
-    for former in observed.former_resources():
-        for host, failure in former.failures.items() if not roots.isdisjoint(former.last_good) else ():
-            own = [status for member, status in observed.statuses.items() if observed.host_of(member) == host]
-            if all(not status.change or is_of_present_version(failure, status) for status in own):
-                decision.failures[host] = replace(
-                    failure, resource=decision.resource, rollout=decision.progress.number
-                )
-                decision.put(decision.paths.failure(decision.resource, host), decision.failures[host])
-
-
-def _counts_without_its_host(decision: Decision, failure: HostFailure, others: Iterable[HostStatus]) -> bool:
-    """Whether the failure of a dead or lagging host is of the latest rollout, or of another's version."""
-    progress = decision.progress
-    if failure.rollout and failure.rollout == progress.number and progress.is_open_or_completed:
-        return True
-    for status in others:
-        template = earlier_records.tried_template(failure, status)
-        if failure.change == status.change and text_hash(template) == text_hash(status.template):
-            return True
-    return False
+    for former in decision.observed.former_resources():
+        has_same_keys = former.log.staged(merged(former.bases)) == decision.log.staged(decision.base)
+        for host, failure in former.failures.items() if has_same_keys else ():
+            decision.failures[host] = replace(
+                failure,
+                resource=decision.resource,
+                rollout=decision.progress.number,
+                bundle=decision.next_number,
+            )
+            decision.put(decision.paths.failure(decision.resource, host), decision.failures[host])
 
 
 def _halt_group(decision: Decision) -> None:
@@ -100,8 +80,7 @@ def _halt_group(decision: Decision) -> None:
         host=failure.host,
         resource=decision.resource,
         revision=failure.revision,
-        change=failure.change,
-        ranges=tuple(sorted(observed.roots(members))),
+        ranges=tuple(sorted(observed.roots[members[0]])),
         error=failure.error,
         at=failure.at,
     )
@@ -113,12 +92,19 @@ def _latest_failure(decision: Decision) -> HostFailure:
     return max(decision.failures.values(), key=lambda failure: failure.at)
 
 
+def _stop_of_candidate(decision: Decision) -> HeldPart | None:
+    """Return a hold that stops a write of the candidate. It outlasts the record of the failure."""
+    log = decision.log
+    names = {name for write in log.carried for name in (*write.keys, *write.templates)}
+    return next((it for it in log.holds if it.has_verdict and names & {*it.keys, *it.templates}), None)
+
+
 def has_rollout_failed(decision: Decision, tally: Tally) -> bool:
     """Whether rollbacks stop the open rollout. Until the change has proved itself, one is enough."""
     progress = decision.progress
     if decision.is_halted_by_operator:
         return False  # That halt goes first, so that nothing is undone behind the operator's back.
-    if decision.is_halted_by_own_failures:
+    if decision.is_halted_by_own_failures or _stop_of_candidate(decision):
         return True
     if not decision.blaming_failures:
         return False
@@ -130,13 +116,14 @@ def has_rollout_failed(decision: Decision, tally: Tally) -> bool:
 
 def stop_failed_rollout(decision: Decision, tally: Tally) -> None:
     """Show the rollout as halted by a rollback, and request its undo if ``on_failure`` says so."""
+    stop = _stop_of_candidate(decision)
     cause = _latest_failure(decision) if decision.failures else decision.halt
-    assert cause is not None
-    if decision.policy.on_failure == "undo" and decision.stored.last_good and decision.blaming_failures:
-        request = RolloutRequest(rollout=decision.progress.number, by=ON_FAILURE)
-        decision.put(decision.paths.undo(decision.resource), request, is_guarded=True)
+    if cause is None or not (decision.failures or decision.is_halted_by_own_failures):
+        assert stop is not None
+        cause = HostFailure(stop.host, decision.resource, decision.progress.revision, error=stop.cause)
+    stops.stop_failed(decision, decision.blaming_failures)
     # A host that has restarted during this change would otherwise stay with its untested files.
-    is_in_doubt = not decision.blaming_failures
+    is_in_doubt = not (decision.blaming_failures or stop)
     idle = [] if is_in_doubt else [*tally.ready, *tally.pending, *tally.refusing]
     decision.sent_back = set(filter(decision.observed.has_unfinished_bake, idle))
     text = describe_rollback(cause)

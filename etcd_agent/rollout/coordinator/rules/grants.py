@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_agent.rollout.coordinator.rules.undo import is_unaware
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
 from etcd_fleet.protocol.policy import stages_of
 from etcd_fleet.protocol.records import Grant, HostFailure, RolloutRequest, describe_rollback
@@ -40,14 +39,12 @@ def _grant_for(decision: Decision, member: str, *, is_admitted: bool) -> Grant |
     """Return the grant of a member that asks, must go back or must try again; otherwise None."""
     observed, status = decision.observed, decision.observed.statuses[member]
     is_sent_back = member in decision.sent_back
-    must_return = is_sent_back or _has_left_last_good(decision, member)
     is_asking = status.state == HostState.READY and not observed.is_changing(member)
     is_retry = observed.must_retry(member)
-    if not must_return and not is_asking and not is_retry:
+    if not is_sent_back and not is_asking and not is_retry:
         return None
     grant = Grant(
         ticket=status.ticket,
-        last_good=decision.stored.last_good_revision if must_return else 0,
         is_undo=is_sent_back,
         is_retry=is_retry,
         undo=_persons_undo(decision) if is_sent_back else None,
@@ -59,17 +56,11 @@ def _grant_for(decision: Decision, member: str, *, is_admitted: bool) -> Grant |
     return grant  # It wakes the host, which then asks.
 
 
-def _has_left_last_good(decision: Decision, member: str) -> bool:
-    """Whether a member must read the last good state again, which an undo or its end may have moved."""
-    is_behind = member not in decision.observed.exposures and decision.stored.is_off_last_good(member)
-    return is_behind or bool(decision.observed.statuses[member].restore_error) or is_unaware(decision, member)
-
-
 def _persons_undo(decision: Decision) -> RolloutRequest | None:
     """Return the request of a person's undo that is in force, as far as hosts need it."""
     request = decision.stored.undo
     is_in_force = request is not None and request.is_by_person and decision.progress.is_undo_in_force
-    return replace(request, keys=()) if request and is_in_force else None
+    return request if is_in_force else None
 
 
 def _may_go_back_at_once(decision: Decision, member: str, *, is_asking: bool) -> bool:
@@ -88,7 +79,7 @@ def _go_or_wait(decision: Decision, member: str, grant: Grant, *, is_admitted: b
     if request == ApplyKind.URGENT:  # It only takes its turn with a restart.
         return _go(decision, grant, request, in_spite_of_halt=True)
     if member not in observed.up_to_date:
-        return grant.deferred(WaitNotice(WaitReason.KEYS, "newer keys have not arrived yet"))
+        return grant.deferred(WaitNotice(WaitReason.KEYS, "it has not read its newest bundle yet"))
     if failure is not None and not decision.is_halted_by_operator:
         if _may_retry(decision, member, failure):
             return _go(decision, grant, request, in_spite_of_halt=True)

@@ -2,73 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
+from functools import cache, partial
 
 from etcd_agent.rollout.coordinator.rules.settings import settings_in_force
 from etcd_fleet.protocol.codes import ApplyKind, HostState
-from etcd_fleet.protocol.entries import in_subtree
-from etcd_fleet.protocol.records import MOST_NAMES, Exposure, HeldPart, HostFailure, HostStatus, Version
+from etcd_fleet.protocol.entries import tops_of
+from etcd_fleet.protocol.group_log import GroupLog, Write
+from etcd_fleet.protocol.records import MOST_NAMES, Exposure
 from etcd_fleet.protocol.subtrees import root_of
-from etcd_fleet.protocol.template_names import is_among, may_render_differently, templates_root, text_hash
-from etcd_fleet.state import earlier_records
 from etcd_fleet.state.group import Group, ResourceState
 
 
 class ObservedState:
-    """Facts that several rules derive from the records of one resource. It never changes."""
+    """Facts that several rules derive from the records of one resource and its log. It never changes."""
 
-    def __init__(self, group: Group, resource: str) -> None:
+    def __init__(self, group: Group, resource: str, log: GroupLog) -> None:
         self._group = group
         self._resource = resource
         self._stored = group.resources[resource]
+        self.log = log
 
         self.statuses = group.living(resource)
         """The status of each living member that has the resource."""
-
         self.in_force = settings_in_force(group, resource)
         self.policy = self.in_force.settings
-        self.latest = group.latest_versions(resource)
-        """The newest version of each subtree, by subtree id."""
-        self.up_to_date = {
-            member for member, status in self.statuses.items() if self._has_read_latest(status)
+        self.roots = {
+            member: frozenset(map(root_of, each.subtrees)) for member, each in self.statuses.items()
         }
-        """The members that have read those versions. They need not have applied them."""
-        self.targets = self._changed_versions()
-        """The newest versions that are not the last good ones: what there is to roll out."""
-        self.new_templates = self._changed_templates()
-        """The name of a member's deployed templates, if they are not its last good ones."""
+        """The roots of the subtrees that each member reads."""
+        self._due_for = cache(log.due_for)
+        self._pending_for = cache(partial(_writes_for, log.pending))
+        self.up_to_date = set(filter(self._has_read_bundle, self.statuses))
+        """The members whose statuses are about their newest bundles. They need not have applied those."""
         self.exposures = {**self._exposures_before_renaming(), **self._stored.exposures}
         """The exposure of each member, living or dead, whether it is recorded or inferred."""
 
-    def _has_read_latest(self, status: HostStatus) -> bool:
-        """Whether a member has the newest staged keys of all its subtrees."""
-        for subtree_id, version in status.subtrees.items():
-            if not version.name or version.name != self.latest[subtree_id].name:
-                return False
-        return status.state != HostState.STARTING and self.has_read_held_parts(status)
-
-    def has_read_held_parts(self, status: HostStatus) -> bool:
-        """Whether a member goes by the newest record of the held parts, or needs no such record."""
-        if not status.patterns:  # It cannot leave writes out, and so takes no change while any is held.
-            return not self._stored.held.parts or status.state == HostState.STARTING
-        return self._stored.held_revision in (0, status.held_revision)
-
-    def _changed_versions(self) -> dict[str, Version]:
-        """Return the newest versions whose staged keys are not those of the last good state."""
-        return {
-            subtree_id: version
-            for subtree_id, version in self.latest.items()
-            if version.name != self._stored.good_name(root_of(subtree_id))
-        }
-
-    def _changed_templates(self) -> dict[str, str]:
-        """Return the deployed templates of each member that has other ones in the last good state."""
-        return {
-            member: status.template
-            for member, status in self.statuses.items()
-            if status.template and self._stored.good_template(member) not in ("", status.template)
-        }
+    def _has_read_bundle(self, member: str) -> bool:
+        status = self.statuses[member]
+        return status.state != HostState.STARTING and status.bundle >= self.due(member)
 
     def _exposures_before_renaming(self) -> dict[str, Exposure]:
         """Return the exposures of the ``former_resources``.
@@ -76,18 +49,19 @@ class ObservedState:
         The resource file may have been renamed during a rollout, which must not release the change.
         """
         return {
-            member: replace(exposure, ticket=0, rollout=0)
+            member: replace(exposure, ticket=0, rollout=0, bundle=0)
             for former in self.former_resources()
             for member, exposure in former.exposures.items()
         }
 
     def former_resources(self) -> Iterator[ResourceState]:
         """Yield, for a new resource, the records of each resource that its members no longer have."""
-        if self._stored.progress.number or self._stored.last_good:
+        if self._stored.progress.number or self.log.stable:
             return
+        roots = frozenset[str]().union(*self.roots.values())
         for other in self._group.resources.values():
             without_other = self.statuses.keys() - other.statuses.keys()
-            if any(member in other.exposures or other.good_template(member) for member in without_other):
+            if without_other and (without_other & other.exposures.keys() or roots & other.bases.keys()):
                 yield other
 
     # --- about several members ---
@@ -99,7 +73,7 @@ class ObservedState:
 
     @property
     def have_all_looked(self) -> bool:
-        """Whether each member has shown what the newest keys mean for its files."""
+        """Whether each member has shown what its newest bundle means for its files."""
         return all(self.is_done(member) or self.wants_change(member) for member in self.statuses)
 
     @property
@@ -112,40 +86,13 @@ class ObservedState:
         """The exposed members that are not alive, or no longer have the resource."""
         return self.exposures.keys() - self.statuses.keys()
 
-    @property
-    def new_template_texts(self) -> set[str]:
-        """The text hashes of ``new_templates``. One deployment gives one."""
-        return set(map(text_hash, self.new_templates.values()))
-
     def some_hosts(self, members: Iterable[str]) -> tuple[str, ...]:
         """Return the hosts of these members for a record: sorted, and at most ``MOST_NAMES``."""
         return tuple(sorted(map(self.host_of, members))[:MOST_NAMES])
 
-    def one_for_each_key_list(self, members: Iterable[str]) -> list[HostStatus]:
-        """Return the statuses of these members, without those that only repeat a long list of keys."""
-        statuses = {}
-        for member in members:
-            status = self.statuses[member]
-            statuses[status.key_list or member, status.last_effective_write] = status
-        return list(statuses.values())
-
-    def changed_keys(self, members: Iterable[str], *, by_first_put: bool = False) -> dict[str, int]:
-        """Return the revision of each key that is not last good on these members; 0 for a deleted key.
-
-        ``by_first_put``: a later put of the same value does not count.
-        """
-        statuses = self.one_for_each_key_list(members)
-        writes = sorted((it.revision, it.keys) for each in statuses for it in each.changes)
-        puts = {key: at for at, keys in (reversed(writes) if by_first_put else writes) for key in keys}
-        return {key: puts.get(key, 0) for each in statuses for key in each.keys}
-
-    def subtree_ids(self, members: Iterable[str]) -> set[str]:
-        """Return the ids of the subtrees that any of these living members follows."""
-        return {subtree_id for member in members for subtree_id in self.statuses[member].subtrees}
-
-    def roots(self, members: Iterable[str]) -> set[str]:
-        """Return the roots of the subtrees that any of these living members follows."""
-        return set(map(root_of, self.subtree_ids(members)))
+    def readers_of(self, write: Write) -> list[str]:
+        """Return the members that read a key of a pending write, or have its templates."""
+        return [member for member in self.statuses if any(each is write for each in self.pending_for(member))]
 
     # --- about one member ---
 
@@ -154,60 +101,47 @@ class ObservedState:
         record = self._group.members.get(member) or self.exposures.get(member)
         return record.host if record else ""
 
+    def due(self, member: str) -> int:
+        """Return the number of the latest bundle that may have changed the member's files."""
+        status = self.statuses[member]
+        return 0 if status.is_v2 else max(1, self._due_for(self.roots[member], status.template))
+
+    def pending_for(self, member: str) -> tuple[Write, ...]:
+        """Return the pending writes that concern the member."""
+        return self._pending_for(self.roots[member], self.statuses[member].template)
+
+    def carried_for(self, member: str) -> list[Write]:
+        """Return those of them that the candidate has."""
+        return [write for write in self.pending_for(member) if write.bundle]
+
+    def visible_keys(self, member: str, write: Write) -> set[str]:
+        """Return the keys of a write that can reach the member's files; for a deployment, one empty name."""
+        keys = (key for key in write.values if not self.roots[member].isdisjoint(tops_of(key)))
+        own = set(keys).difference(self.statuses[member].hidden)
+        return {""} if self.statuses[member].template in write.templates else own
+
     def is_done(self, member: str) -> bool:
-        """Whether the member's files are those of the newest keys."""
+        """Whether the member's files are those of its newest bundle."""
         return member in self.up_to_date and self.statuses[member].state == HostState.DONE
 
     def wants_change(self, member: str) -> bool:
-        """Whether the newest version needs a stage on the member: it changes files there, or is refused."""
+        """Whether the candidate needs a stage on the member: it changes files there, or is refused."""
+        return member in self.up_to_date and self.has_asked(member)
+
+    def has_asked(self, member: str) -> bool:
+        """As ``wants_change``, but also if the candidate has got further writes since the member's status."""
         status = self.statuses[member]
         has_rendered = status.state in (HostState.READY, HostState.REFUSED)
-        return member in self.up_to_date and has_rendered and status.request == ApplyKind.CHANGE
+        is_for_change = has_rendered and status.request == ApplyKind.CHANGE
+        return is_for_change and bool(self.log.candidate) and status.bundle >= self.log.withdrawn
 
     def must_retry(self, member: str) -> bool:
-        """Whether the member has refused its version before an operator last asked for another try."""
-        group, paths = self._group, self._group.paths
-        refuses = self.statuses[member].state == HostState.REFUSED or self.statuses[member].left_out
-        if not refuses:
-            return False
-        requested = group.revision_of(paths.retry)
-        if self.statuses[member].is_refusal_old:  # A failure after the request would have ended that.
-            return bool(requested)
-        return group.revision_of(paths.status(self._resource, member)) < requested
-
-    def has_untested_inputs(self, member: str) -> bool:
-        """Whether the member follows a changed subtree, or has new templates."""
-        return member in self.new_templates or not self.targets.keys().isdisjoint(
-            self.statuses[member].subtrees
+        """Whether the member has refused its bundle before an operator last asked for another try."""
+        group, paths, status = self._group, self._group.paths, self.statuses[member]
+        refuses = status.state == HostState.REFUSED or bool(status.left_out)
+        return refuses and group.revision_of(paths.status(self._resource, member)) < group.revision_of(
+            paths.retry
         )
-
-    def changed_roots(self, member: str) -> dict[str, Version]:
-        """Return the member's version of each root in which an untested write may change its files."""
-        status, changed = self.statuses[member], {}
-        for subtree_id, version in status.subtrees.items():
-            if subtree_id not in self.targets:
-                continue
-            root = root_of(subtree_id)
-            has_other_values = not status.has_all_keys or any(in_subtree(key, root) for key in status.keys)
-            is_without_effect = (
-                max(version.since, status.first_revision) <= self._stored.good_version(root).revision
-            )
-            if has_other_values and not is_without_effect:
-                changed[root] = version
-        return changed
-
-    def new_template_text(self, member: str) -> str:
-        """Return the text hash of the member's templates if they are new and may change a file, or ""."""
-        deployed = self.new_templates.get(member, "")
-        is_new = deployed and may_render_differently(deployed, self._stored.good_template(member))
-        return text_hash(deployed) if is_new else ""
-
-    def has_templates_of(self, member: str, part: HeldPart | None) -> bool:
-        """Whether the host ``member`` has new templates deployed that are among those which the hold ``part``
-        stops.
-        """
-        names = part.templates if part else ()
-        return is_among(self.statuses[member].template, self._stored.good_template(member), names)
 
     def is_changing(self, member: str) -> bool:
         """Whether the member is using its grant for the change. After a restart it has another ticket."""
@@ -218,18 +152,10 @@ class ObservedState:
         """Whether the member's latest attempt has no result: it still runs, or was cut short."""
         return member in self.exposures and self.exposures[member].is_baking
 
-    def runs_present(self, member: str) -> bool:
-        """Whether the member's files are those of its present version, be its service well or not."""
-        status = self.statuses[member]
-        names = {root_of(subtree_id): version.name for subtree_id, version in status.subtrees.items()}
-        return status.applied == {**names, templates_root(member): status.template}
-
     def has_tried_present(self, member: str) -> bool:
-        """Whether the latest attempt of a living, exposed member was with its present version."""
-        return is_of_present_version(self.exposures[member], self.statuses[member])
+        """Whether the latest attempt of a living, exposed member was with the files of its newest bundle."""
+        return self.exposures[member].bundle >= (self.statuses[member].since or self.due(member))
 
 
-def is_of_present_version(attempt: Exposure | HostFailure, status: HostStatus) -> bool:
-    """Whether an attempt was made with the staged keys and the templates that the member has now."""
-    template = earlier_records.tried_template(attempt, status)
-    return attempt.change == status.change and not may_render_differently(template, status.template)
+def _writes_for(writes: Iterable[Write], roots: Collection[str], template: str) -> tuple[Write, ...]:
+    return tuple(write for write in writes if write.is_read_with(roots) or template in write.templates)

@@ -65,18 +65,18 @@ def _hosts_unhealthy(stage: PresentStage) -> Obstacle | None:
     Returns None if there is no such host, or if ``promote --now`` has sent the change to all hosts.
     """
     observed = stage.observed
-    unhealthy = [member for member in stage.tally.tested if observed.statuses[member].health_error]
+    unhealthy = [member for member in stage.tally.tested if observed.statuses[member].health.error]
     if not unhealthy or stage.progress.rushed_by:
         return None
     first = min(unhealthy)
-    text = f"{observed.host_of(first)} has the change, and is now {observed.statuses[first].health_error}"
+    text = f"{observed.host_of(first)} has the change, and is now {observed.statuses[first].health.error}"
     return Obstacle(Reason.HOST_UNHEALTHY, text, observed.some_hosts(unhealthy))
 
 
 def _probe_fails(stage: PresentStage) -> Obstacle | None:
     """Block while the first host waits for a probe, so that the others do not send a wrong password too."""
     observed = stage.observed
-    waiting = [member for member in stage.tally.refusing if observed.statuses[member].waits_for]
+    waiting = [member for member in stage.tally.refusing if observed.statuses[member].refusal.waits_for]
     if not waiting or stage.tally.has_passed:
         return None
     first = min(waiting)
@@ -146,6 +146,7 @@ def _is_stuck(stage: PresentStage) -> bool:
 def _refusal(observed: ObservedState, refusing: Sequence[str], label: str = "") -> Obstacle:
     """Return the obstacle of members that refuse the change, with the error of the first by id."""
     first = min(refusing)
-    verb = "keeps the new files, but is not well" if observed.runs_present(first) else "refuses it"
+    has_files = (observed.statuses[first].running or 0) >= observed.log.candidate
+    verb = "keeps the new files, but is not well" if has_files else "refuses it"
     text = f"{label}{observed.host_of(first)} {verb}: {observed.statuses[first].error}"
     return Obstacle(Reason.HOST_REFUSES, text, observed.some_hosts(refusing))

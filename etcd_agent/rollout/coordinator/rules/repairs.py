@@ -24,7 +24,7 @@ def admit(decision: Decision, tally: Tally) -> None:
     needs_promotion = any(wave.pause for wave in stages_of(decision.policy)[progress.stage : -1])
     if not progress.is_open or needs_promotion or decision.is_halted_by_operator:
         return
-    failing = [member for member in tally.ready if decision.observed.statuses[member].failing]
+    failing = [member for member in tally.ready if decision.observed.statuses[member].health.failing]
     if progress.rushed_by and decision.halt is None:
         decision.without_bake = set(tally.ready)
     elif failing and (repaired := repaired_names(decision, tally)):
@@ -37,7 +37,7 @@ def admit(decision: Decision, tally: Tally) -> None:
 def _show_hurried(decision: Decision, tally: Tally) -> None:
     """Show a stopped rollout as in progress while failing members try it."""
     progress = decision.progress
-    trying = [member for member in tally.changing if decision.observed.statuses[member].failing]
+    trying = [member for member in tally.changing if decision.observed.statuses[member].health.failing]
     if (
         progress.state != RolloutPhase.IN_PROGRESS
         and progress.reason_code != Reason.DEADLINE
@@ -53,15 +53,16 @@ def repaired_names(decision: Decision, tally: Tally) -> set[str]:
     """Return the checks and targets that the newest version has made work on some host."""
     observed = decision.observed
     witnesses = observed.up_to_date.intersection([*tally.changing, *tally.tested])
-    return {name for member in witnesses for name in observed.statuses[member].repaired}
+    return {name for member in witnesses for name in observed.statuses[member].health.repaired}
 
 
 def _is_cured(decision: Decision, member: str, repaired: set[str]) -> bool:
     """Whether the change repairs the member, and brings no untested change to a part that works there."""
     status, progress = decision.observed.statuses[member], decision.progress
-    cured = repaired.intersection(status.failing or ())
-    changed = keys_by_part(status.keys, status.patterns).keys()
-    is_mixed = cured <= changed and bool(changed - set(status.failing or ()) or progress.templates)
+    cured = repaired.intersection(status.health.failing or ())
+    keys = (key for write in decision.observed.carried_for(member) for key in write.keys)
+    changed = keys_by_part(keys, status.patterns).keys()
+    is_mixed = cured <= changed and bool(changed - set(status.health.failing or ()) or progress.templates)
     return bool(cured) and (not is_mixed or (progress.stage == progress.last_stage and progress.done > 0))
 
 
@@ -69,7 +70,7 @@ def _may_try_again(decision: Decision, tally: Tally) -> bool:
     """Whether no member has the change, and only a few have refused it, for what may be their own network."""
     if tally.changing or tally.failed or tally.lost or len(tally.refusing) >= _MOST_TRIES:
         return False
-    refusals = (decision.observed.statuses[member] for member in tally.refusing)
+    refusals = (decision.observed.statuses[member].refusal for member in tally.refusing)
     return all(each.waits_for and not each.is_login_rejected for each in refusals)
 
 

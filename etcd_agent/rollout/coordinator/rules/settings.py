@@ -28,6 +28,10 @@ def settings_in_force(group: Group, resource: str) -> SettingsInForce:
         settings = _keeping_stages(settings, state.settings.settings, len(statuses))
     policy = (group.policy or DEFAULT_POLICY).yielding_to([*candidates, settings])
     settings = replace(policy.applied_to(settings), stated_defaults=())
+    if not all(own.last_good_prefix for own in candidates):
+        settings = replace(settings, last_good_prefix="")
+    if any(status.is_v2 for status in statuses.values()):  # Without a history, there are no bundles to stage.
+        settings = replace(settings, max_concurrent=1, concurrent_percent=0, max_failures=0)
 
     wishes = {own: _shared_values(policy.applied_to(own)) for own in candidates}
     other_templates = _other_templates(group, resource)

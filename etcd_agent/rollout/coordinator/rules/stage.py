@@ -78,7 +78,7 @@ class PresentStage:
         states: dict[str, CanaryState] = {}
         for host in self.missing_canaries:
             canary = decision.context.absent_canaries.get(host, AbsentCanary())
-            state = canary.state(decision.resource, self.observed.targets)
+            state = canary.state(decision.resource, decision.log.carried)
             if state is not CanaryState.UNAFFECTED:
                 states[host] = state
         return states

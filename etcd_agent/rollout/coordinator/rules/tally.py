@@ -114,10 +114,10 @@ def _awaiting_deployment(decision: Decision) -> set[str]:
     if decision.progress.state != RolloutPhase.PAUSED and decision.stalled_s >= patience_s:
         return set()
     replaced_texts = set()
-    for member, template in observed.new_templates.items():
-        good_text = text_hash(decision.stored.good_template(member))
-        if good_text != text_hash(template):
-            replaced_texts.add(good_text)
+    for member, status in observed.statuses.items():
+        texts = list(map(text_hash, status.templates))
+        if len(set(texts)) > 1 and any(write.templates for write in observed.carried_for(member)):
+            replaced_texts.add(texts[1])
     return {
         member for member, status in observed.statuses.items() if text_hash(status.template) in replaced_texts
     }
@@ -125,12 +125,12 @@ def _awaiting_deployment(decision: Decision) -> set[str]:
 
 def _is_concerned(observed: ObservedState, member: str) -> bool:
     """Whether the change affects a living member, or the member cannot tell yet."""
-    status = observed.statuses[member]
     return (
         member in observed.exposures
-        or status.is_change
-        or status.state == HostState.STARTING
-        or observed.has_untested_inputs(member)
+        or not observed.log.stable
+        or observed.statuses[member].state == HostState.STARTING
+        or not observed.statuses[member].bundle
+        or bool(observed.carried_for(member))
     )
 
 
@@ -157,11 +157,10 @@ def _are_tests_outdated(observed: ObservedState, tally: Tally, number: int) -> b
 
     They are done only because that change does not affect them, so they say nothing about it.
     """
-    have_same_templates = len(observed.new_template_texts) <= 1
     for member in tally.tested:
         if observed.exposures[member].rollout == number:
             return False
-        if have_same_templates and observed.has_tried_present(member):
+        if observed.exposures[member].bundle >= observed.log.candidate:
             return False
     return not observed.exposures.keys().isdisjoint([*tally.ready, *tally.changing])
 

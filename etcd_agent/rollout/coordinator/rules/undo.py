@@ -1,114 +1,103 @@
-"""The coordinator's side of an undo: it moves the last good state back, and keeps all hosts there.
+"""The coordinator's side of an undo: it makes writes pending again, stops them, and sends all hosts back.
 
-The store still has the undone keys, so the rollout stays open. The undo is over when the keys and templates
-are put back, when an operator retries the change, or with another write: the undone writes are then held.
-Where they cannot be held, the undo lasts until they are *revised*.
+The rollout stays open while its writes are stopped. It ends when they are corrected or another write goes out,
+and begins again when an operator retries it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Set
 from dataclasses import replace
-from itertools import chain, groupby
 
-from etcd_agent.rollout.coordinator.rules import blame, held_parts
-from etcd_agent.rollout.coordinator.rules.change_list import keys_without_revision
+from etcd_agent.rollout.coordinator.rules import candidates, stops
 from etcd_agent.rollout.coordinator.rules.decision import Decision
-from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_fleet.protocol.advice import DEPLOY_TEMPLATES
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
-from etcd_fleet.protocol.holds import Holds, as_stopped
+from etcd_fleet.protocol.group_log import Write
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import HostStatus, RolloutRequest, Version
-from etcd_fleet.protocol.subtrees import root_of, subtree_of
-from etcd_fleet.protocol.template_names import is_templates_root, may_render_differently, text_hash
-from etcd_fleet.state.undo_scope import is_undoable, rollouts_after, undo_request, undo_targets
+from etcd_fleet.protocol.records import HeldPart, RolloutRequest
+from etcd_fleet.state.undo_scope import undo_request, undo_targets
 
 # --- its beginning ---
 
 
 def begin_if_requested(decision: Decision) -> bool:
     """Put a new request for an undo in force. Returns whether there was one with something to undo."""
-    request, progress = decision.stored.undo, decision.progress
+    request, before = decision.stored.undo, decision.progress
     request_revision = decision.group.revision_of(decision.paths.undo(decision.resource))
-    if request is None or request_revision == progress.undo_revision:
+    if request is None or request_revision == before.undo_revision or not decision.log.stable:
         return False
     if request.to is not None:
         to = request.to
-    elif request.rollout == progress.number and progress.is_open_or_completed:
-        to = undo_targets(decision.group, [progress])[decision.resource]
-        request = undo_request(decision.group, decision.resource, to, by=request.by, is_whole=True)
+    elif request.rollout == before.number and before.is_open_or_completed:
+        to = undo_targets(decision.group, [before])[decision.resource]
     else:
         return False  # The rollout that it names has been replaced or dropped.
-    dropped = _move_last_good_back(decision, to)
-    if not dropped and not progress.is_open:
+    completed = [write for write in decision.log.writes if write.stable and write.rollout > to]
+    if not completed and not before.is_open:
         return False
-    listed = progress.overtaken if request.is_by_person and progress.is_open else ()
-    held_parts.put(decision, as_stopped(decision.stored.held.parts, listed), is_read_again=bool(dropped))
-    decision.progress = _describing(_reopened(decision, dropped, request_revision), request)
-    _list_undone_writes(decision, to)
-    if _may_be_cancelled(progress, request, dropped):
-        decision.progress = replace(decision.progress, dropped=tuple(chain(*dropped.values())))
+    own = [*completed, *candidates.writes_of_rollout(decision)]
+    _take_back(decision, min((write.stable for write in completed), default=decision.next_number))
+    progress = before
+    if not before.is_open_or_completed:  # That rollout keeps its result, and the undo gets a number.
+        now, newest = decision.context.now, max(write.revision for write in own)
+        progress = Progress(
+            decision.resource, before.number + 1, revision=newest, started=now, has_all_keys=True
+        )
+    decision.progress = replace(
+        candidates.describing(decision, progress.reopened_for_undo(request_revision), own),
+        copies=before.copies,
+        cause=request.cause or progress.cause,
+        may_be_cancelled=request.is_by_person
+        and not (request.is_forced or before.is_open or any(write.templates for write in own)),
+    )
+    _stop_undone(decision, request, own, to, is_further=before.is_undo_in_force)
     decision.set_phase(RolloutPhase.IN_PROGRESS, Reason.UNDOING, f"being undone by {request.by}")
     return True
 
 
-def _list_undone_writes(decision: Decision, to: int) -> None:
-    """Add the writes of the rollouts after ``to`` to the record of the undo."""
-    for rollout in rollouts_after(decision.stored.rollouts(), decision.resource, to):
-        if is_undoable(decision.group, rollout):
-            progress = decision.progress.with_changes(rollout.changes)
-            decision.progress = progress.with_deletions(rollout.deleted)
+def _take_back(decision: Decision, first: int) -> None:
+    """Drop the candidate, and return to the stable bundle before the one of this number.
+
+    Later writes that have changed no file are pending again too, because no host has run them alone.
+    """
+    writes = tuple(
+        each if 0 < each.stable < first else replace(each, bundle=0, stable=0, undone=each.stable)
+        for each in decision.log.writes
+    )
+    decision.change_log(writes=writes, stable=decision.next_number, candidate=0, is_withdrawal=True)
 
 
-def _describing(progress: Progress, request: RolloutRequest) -> Progress:
-    """Return the record of an undo with what its request knows of the keys and the cause."""
-    if request.suspects:
-        progress = replace(progress, stopped_changes=request.suspects, cause=request.cause, blamed=())
-    keys, has_all_keys = request.keys or progress.keys, bool(request.keys) or progress.has_all_keys
-    return replace(progress, keys=keys, has_all_keys=has_all_keys, dropped=())
-
-
-def _may_be_cancelled(
-    progress: Progress, request: RolloutRequest, dropped: Mapping[str, Sequence[Version]]
-) -> bool:
-    """Whether a person takes back keys that all hosts run, so that no host shows if the old keys work."""
-    is_of_keys = not any(map(is_templates_root, dropped))
-    return is_of_keys and request.is_by_person and not request.is_forced and not progress.is_open
-
-
-def _move_last_good_back(decision: Decision, to: int) -> dict[str, Sequence[Version]]:
-    """Drop the versions of the rollouts after ``to``. Returns them by root, newest first."""
-    dropped: dict[str, Sequence[Version]] = {}
-    for root, versions in decision.stored.last_good.items():
-        kept = decision.stored.versions_after_undo(root, to)
-        if len(kept) < len(versions):
-            decision.put_last_good(kept)
-            dropped[root] = versions[: -len(kept)]
-    return dropped
-
-
-def _reopened(
-    decision: Decision, dropped: Mapping[str, Sequence[Version]], request_revision: int
-) -> Progress:
-    """Return the record of the undo, which carries the dropped versions and those of an open rollout."""
-    progress = decision.progress
-    if not progress.is_open_or_completed:  # That rollout keeps its result, and the undo gets a number.
-        progress = Progress(
-            decision.resource, progress.number + 1, started=decision.context.now, copies=progress.copies
+def _stop_undone(
+    decision: Decision, request: RolloutRequest, own: list[Write], to: int, *, is_further: bool
+) -> None:
+    """Stop the writes that a person has seen listed, or else those that the failures speak against."""
+    progress, cause = decision.progress, f"undone by {request.by}"
+    if request.is_by_person:
+        shown = [each for each in decision.stored.rollouts() if to < each.number <= request.rollout]
+        seen = {change.revision for each in shown for change in each.changes}
+        if not all(each.has_all_keys for each in shown):
+            seen.update(write.revision for write in own)
+        waiting = [it for part in decision.stored.progress.blamed for it in part.changes]
+        revisions = {*(each.revision for each in (*own, *waiting) if each.revision in seen)}
+        revisions.update(
+            write.revision for write in own if write.templates or write.bundle <= progress.bundle
         )
-    targets, templates = {}, set(progress.templates)
-    for root, versions in dropped.items():
-        newest, oldest = versions[0], versions[-1]
-        if oldest.rollout != progress.number:  # The record lacks the keys of earlier rollouts.
-            progress = replace(progress, has_all_keys=False)
-        if is_templates_root(root):
-            templates.add(text_hash(newest.name))
-        else:
-            targets[newest.subtree] = newest
-    if progress.is_open:
-        targets.update(progress.targets)
-    return progress.reopened_for_undo(request_revision, targets, templates)
+        listed = [write for write in decision.log.pending if write.revision in revisions]
+        stops.stop(decision, listed, HeldPart(cause=progress.cause or cause))
+        return
+    if is_further and request.cause:  # The crashes have gone on, so the writes undone first were innocent.
+        stops.retry(decision, [part for part in decision.log.holds if part.rollout == progress.number])
+    stops.stop_failed(
+        decision, [each for each in decision.stored.failures.values() if not each.old_files_fail]
+    )
+    if not any(
+        part.rollout == progress.number for part in decision.log.holds
+    ):  # Another resource has failed.
+        revisions = {write.revision for write in own}
+        stops.stop(
+            decision, [it for it in decision.log.pending if it.revision in revisions], HeldPart(cause=cause)
+        )
 
 
 # --- while it is in force ---
@@ -134,19 +123,17 @@ def extend_to_other_resources(decision: Decision) -> None:
 
 
 def send_members_back(decision: Decision) -> None:
-    """Send all members to the last good state, admit none, and show how far they are."""
-    observed, request = decision.observed, decision.stored.undo
+    """Send all members to the stable bundle, admit none, and show how far they are."""
+    observed, request, progress = decision.observed, decision.stored.undo, decision.progress
     assert request is not None, "end_if_over lifts an undo whose request is gone"
-    _absorb_writes_without_effect(decision)
-    away = _members_not_back(decision)
-    decision.sent_back = away
+    decision.sent_back = away = _members_not_back(decision)
     decision.wait_notice = WaitNotice(WaitReason.HALTED, f"halted: undone by {request.by}")
     decision.progress = replace(
-        decision.progress,
+        progress,
         done=len(away),
-        hosts=max(decision.progress.hosts, len(away)),
+        hosts=max(progress.hosts, len(away)),
         failed=(),
-        dropped=() if _is_anyone_back(decision, away) else decision.progress.dropped,
+        may_be_cancelled=progress.may_be_cancelled and not _is_anyone_back(decision, away),
         dead=observed.some_hosts(observed.exposed_dead),
     )
     cause = f"undone by {request.by}"
@@ -154,20 +141,13 @@ def send_members_back(decision: Decision) -> None:
         cause += f", because {failure.host} rolled it back: {failure.error}"
     elif request.cause:
         cause += f", because of {request.cause}"
-    stuck = {member for member, status in observed.statuses.items() if status.restore_error}
+    first = f"{failure.host}: {failure.error}" if failure else cause
+    decision.progress = replace(decision.progress, cause=progress.cause or first)
+    stuck = _stuck(decision, away)
     if returning := away - stuck:
         _show_returning(decision, cause, returning)
     else:
         _show_halted(decision, cause, stuck)
-
-
-def _absorb_writes_without_effect(decision: Decision) -> None:
-    """Count later writes as part of the undone change, once all members show that they revise nothing."""
-    observed, progress = decision.observed, decision.progress
-    is_settled = progress.blamed or progress.dropped or blame.of_undo(decision)
-    if observed.have_all_looked and not (is_settled or _is_revised(decision)):
-        targets = {subtree_id: observed.latest[subtree_id] for subtree_id in progress.targets}
-        decision.progress = replace(progress, targets=targets)
 
 
 def _show_returning(decision: Decision, cause: str, returning: Set[str]) -> None:
@@ -196,56 +176,60 @@ def _show_halted(decision: Decision, cause: str, stuck: Set[str]) -> None:
             f"{own_holds[0]} has rolled back more" if own_holds else "all hosts are in the last good state"
         )
         text = f"{cause}; {state}"
-    do_keys_differ = any(set(each.keys) & set(decision.progress.keys) for each in observed.statuses.values())
-    if decision.progress.templates and not do_keys_differ:
-        advice = DEPLOY_TEMPLATES
-    else:
-        advice = f"{decision.command('undo')} --keys"
+    held = [part for part in decision.log.holds if part.rollout == decision.progress.number]
+    are_templates = held and all(part.templates for part in held)
+    advice = DEPLOY_TEMPLATES if are_templates else f"{decision.command('undo')} --keys"
     decision.set_phase(RolloutPhase.HALTED, reason, text, advice=advice, waiting=observed.some_hosts(stuck))
 
 
 def _members_not_back(decision: Decision) -> set[str]:
-    """Return the living members that have a last good state, and are not in it yet."""
+    """Return the living members that have not shown yet that they run the stable bundle, or have no files."""
+    observed = decision.observed
     return {
         member
-        for member in decision.observed.statuses
-        if decision.stored.has_last_good_for(member) and _may_run_other_version(decision, member)
+        for member, status in observed.statuses.items()
+        if member not in observed.up_to_date
+        or (status.running is not None and status.running < decision.log.stable)
     }
 
 
-def _may_run_other_version(decision: Decision, member: str) -> bool:
-    """Whether a member's status or its attempt shows files that are not the last good ones."""
-    if decision.stored.is_off_last_good(member):
-        return True
-    exposure = decision.observed.exposures.get(member)
-    return exposure is not None and (exposure.is_baking or exposure.has_baked)
+def _stuck(decision: Decision, away: Set[str]) -> set[str]:
+    """Return those of the members that cannot go back."""
+    observed = decision.observed
+    return {member for member in away & observed.up_to_date if observed.statuses[member].restore_error}
+
+
+def _is_anyone_back(decision: Decision, away: Set[str]) -> bool:
+    """Whether a member that the undo concerns has gone back."""
+    observed = decision.observed
+    back = (member for member in observed.statuses.keys() - away if observed.statuses[member].running)
+    return any(write.undone for member in back for write in observed.pending_for(member))
 
 
 # --- its end ---
 
 
-def _is_anyone_back(decision: Decision, away: Set[str]) -> bool:
-    """Whether a member runs the keys to which the undo leads."""
-    roots = {root_of(version.subtree) for version in decision.progress.dropped}
-    statuses = decision.observed.statuses
-    return any(roots & statuses[member].applied.keys() for member in statuses.keys() - away)
-
-
 def cancel_if_refused(decision: Decision) -> bool:
-    """Restore the last good state if the first hosts cannot go back. Returns whether it did."""
-    progress, observed = decision.progress, decision.observed
-    away = _members_not_back(decision) if progress.dropped and decision.stored.undo else set()
-    stuck = sorted(member for member in away if observed.statuses[member].restore_error)
+    """Make the undone writes stable again if the first hosts cannot go back. Returns whether it did."""
+    progress, observed, log = decision.progress, decision.observed, decision.log
+    away = _members_not_back(decision) if progress.may_be_cancelled and decision.stored.undo else set()
+    stuck = sorted(_stuck(decision, away))
     if (
         not stuck
         or len(stuck) < min(len(away), decision.policy.max_failures + 1)
         or _is_anyone_back(decision, away)
     ):
         return False
-    for root, versions in groupby(progress.dropped, key=lambda version: root_of(version.subtree)):
-        decision.put_last_good((*versions, *decision.stored.last_good[root]))
-    held_parts.put(decision, decision.stored.held.parts, is_read_again=True)
-    is_own = any(version.rollout == progress.number for version in progress.dropped)
+    decision.change_log(
+        writes=tuple(
+            replace(it, stable=it.undone, bundle=it.undone, undone=0) if it.undone else it
+            for it in log.writes
+        ),
+        holds=tuple(part for part in log.holds if part.rollout != progress.number),
+        stable=decision.next_number,
+        is_withdrawal=True,
+    )
+    is_own = any(write.undone and write.rollout == progress.number for write in log.writes)
     result = RolloutResult.COMPLETED if is_own else RolloutResult.WITHDRAWN
     text = f"the undo is refused by {observed.host_of(stuck[0])}: {observed.statuses[stuck[0]].restore_error}"
     decision.progress = replace(progress, is_undone=False, done=progress.hosts)
@@ -255,155 +239,28 @@ def cancel_if_refused(decision: Decision) -> bool:
 
 def end_if_over(decision: Decision) -> bool:
     """Lift an undo that an operator has retried, or end one that is over. Returns whether it did either."""
-    observed, request = decision.observed, decision.stored.undo
-    if not decision.progress.is_undo_in_force:
+    observed, request, progress = decision.observed, decision.stored.undo, decision.progress
+    if not progress.is_undo_in_force:
         return False
     away = _members_not_back(decision)
+    held = [part for part in decision.log.holds if part.rollout == progress.number]
     if request is None:  # ``rollout resume --retry`` has deleted it.
         decision.clear_exposures(observed.exposures.keys() - away)
-        decision.progress = decision.progress.resumed()
+        stops.retry(decision, held)
+        decision.progress = replace(progress.resumed(), bundle=decision.next_number)
+        candidates.cut(decision)
         return True
-    if not observed.statuses or not all(observed.statuses[member].restore_error for member in away):
+    is_starting = any(status.state == HostState.STARTING for status in observed.statuses.values())
+    if not observed.statuses or is_starting or away != _stuck(decision, away):
         return False
-    # A member that cannot go back is done with its present version, because that is still the undone one.
-    is_still_run = any(map(observed.is_done, away))
-    if is_still_run or not all(_is_put_back(decision, member) for member in observed.statuses):
-        blamed = blame.of_undo(decision)
-        if not _has_further_change(decision, blamed):
-            return False
-        if held_parts.is_overtaken(decision, blamed):
-            extend_to_other_resources(decision)
-            held_parts.hold(decision, blamed)
+    if held and not candidates.wanted_writes(decision):
+        return False
+    extend_to_other_resources(decision)
     decision.clear_exposures(observed.exposures)
-    exposed = observed.some_hosts(observed.exposures) or decision.progress.exposed
+    exposed = observed.some_hosts(observed.exposures) or progress.exposed
     decision.progress = replace(
-        decision.progress, done=len(away), exposed=exposed, dead=observed.some_hosts(observed.exposed_dead)
+        progress, done=len(away), exposed=exposed, dead=observed.some_hosts(observed.exposed_dead)
     )
     decision.end_rollout(RolloutResult.UNDONE, Reason.UNDONE, f"undone by {request.by}")
+    candidates.cut(decision)
     return True
-
-
-def _has_further_change(decision: Decision, blamed: Holds) -> bool:
-    """Whether members have something to try beside the undone writes, or in their place."""
-    observed = decision.observed
-    if held_parts.is_overtaken(decision, blamed):
-        return True
-    if not any(map(observed.wants_change, observed.statuses)):
-        return not blamed and _is_revised(decision)
-    if not blamed:
-        return _is_revised(decision)
-    are_keys_corrected = all(part.templates for part in held_parts.uncorrected(decision, blamed))
-    return are_keys_corrected and not held_parts.templates_to_hold(decision, blamed)
-
-
-def _is_put_back(decision: Decision, member: str) -> bool:
-    """Whether nothing of what was undone is left in the member's present version."""
-    observed, progress = decision.observed, decision.progress
-    status = observed.statuses[member]
-    wants_only_keys = observed.wants_change(member) and member not in observed.new_templates
-    if wants_only_keys and progress.has_all_keys:  # They may be other keys than the undone ones.
-        return status.has_all_keys and set(status.keys).isdisjoint(progress.keys)
-    if is_unaware(decision, member):
-        return False
-    return observed.is_done(member) or (member in observed.up_to_date and not status.is_change)
-
-
-def is_unaware(decision: Decision, member: str) -> bool:
-    """Whether a member has gone back by itself, and still takes the undone keys for the last good keys."""
-    status, progress = decision.observed.statuses[member], decision.progress
-    if not progress.is_undo_in_force or status.state != HostState.REFUSED or status.is_change:
-        return False
-    return any(
-        version.name == progress.targets[subtree_id].name != decision.stored.good_name(root_of(subtree_id))
-        for subtree_id, version in status.subtrees.items()
-        if subtree_id in progress.targets
-    )
-
-
-def _is_revised(decision: Decision) -> bool:
-    """Whether the undone keys or templates have been changed to something new since the undo."""
-    members, statuses = decision.observed.up_to_date, decision.observed.statuses
-    steady, remaining = _steady_keys(decision), _remaining_keys(decision)
-    corrected = (
-        member for member in members if _has_correction(decision, statuses[member], steady, remaining)
-    )
-    must_last = bool(remaining - steady) and _needs_all_corrected(decision)
-    has_keys = not must_last and any(_has_revised_keys(decision, member) for member in corrected)
-    return has_keys or any(_has_revised_templates(decision, member) for member in members)
-
-
-def _has_revised_keys(decision: Decision, member: str) -> bool:
-    """Whether a write to an undone subtree, after the undo, gives the member other untested files."""
-    observed, progress = decision.observed, decision.progress
-    status = observed.statuses[member]
-    untested_keys = set(status.keys)
-    if member in observed.new_templates:
-        # Keys that are put back must not release the templates that were undone with them.
-        untested_keys &= set(progress.keys)
-    if not untested_keys:
-        return False
-    by_root = {root_of(subtree_id): target for subtree_id, target in progress.targets.items()}
-    for subtree_id, version in status.subtrees.items():
-        undone = progress.targets.get(subtree_id) or by_root.get(root_of(subtree_id))  # Ids can change.
-        if undone is None or undone.name == version.name or version.since <= progress.undo_revision:
-            continue
-        # An agent that started after the write only assumes that it changed a file. Others may know better.
-        has_seen_effect = version.since > status.first_revision
-        if has_seen_effect or not _has_witness(observed, subtree_id, version.since):
-            return True
-    return False
-
-
-def _remaining_keys(decision: Decision) -> set[str]:
-    """Return the undone keys that still have their undone writes, by the members' statuses."""
-    progress, observed, keys = decision.progress, decision.observed, set[str]()
-    for status in observed.one_for_each_key_list(observed.statuses):
-        keys.update(*(each.keys for each in status.changes if each.revision <= progress.undo_revision))
-        keys.update(filter(progress.may_delete, keys_without_revision(status)))
-    return keys.intersection(progress.keys)
-
-
-def _steady_keys(decision: Decision) -> set[str]:
-    """Return the keys that a script keeps writing during a pinned undo."""
-    statuses = decision.observed.statuses.values() if decision.progress.is_pinned else ()
-    return {key for status in statuses for key in status.steady_keys}
-
-
-def _needs_all_corrected(decision: Decision) -> bool:
-    """Whether a person has undone a pinned rollout whose writes hosts cannot leave out."""
-    request = decision.stored.undo
-    is_by_person = request is not None and request.is_by_person
-    return is_by_person and decision.progress.is_pinned and not blame.can_hold(decision)
-
-
-def _has_correction(decision: Decision, status: HostStatus, steady: Set[str], remaining: Set[str]) -> bool:
-    """Whether a write since the undo may correct it: not a program's, and for a person's undo of its keys."""
-    progress, request = decision.progress, decision.stored.undo
-    later = {each.revision: each.keys for each in status.changes if each.revision > progress.undo_revision}
-    written = set(chain(*later.values()))
-    if set(progress.keys) <= steady or status.last_effective_write not in later:
-        return True  # The latter is a deletion, or a last good value.
-    if steady:  # A script's later write hides a deletion, or a last good value.
-        written |= set(progress.keys) - remaining
-    if request is not None and request.is_by_person and progress.has_all_keys and not progress.templates:
-        written &= set(progress.keys) - {subtree_of(subtree_id).trigger for subtree_id in status.subtrees}
-    return bool(written - steady)
-
-
-def _has_witness(observed: ObservedState, subtree_id: str, revision: int) -> bool:
-    """Whether an affected member ran before this write, and so can tell whether it changed a file."""
-    return any(
-        status.keys and subtree_id in status.subtrees and 0 < status.first_revision < revision
-        for status in observed.statuses.values()
-    )
-
-
-def _has_revised_templates(decision: Decision, member: str) -> bool:
-    """Whether templates were undone, and the member now has neither those nor its last good ones."""
-    deployed, good = decision.observed.statuses[member].template, decision.stored.good_template(member)
-    if not decision.progress.templates or not good or not may_render_differently(good, deployed):
-        return False
-    exposure = decision.observed.exposures.get(member)
-    if exposure is not None and may_render_differently(exposure.template, deployed):
-        return True  # Unlike the rollout's text hashes, this also shows an edit of the resource file.
-    return not decision.progress.carries_template(deployed)

@@ -1,0 +1,256 @@
+"""Reads the keys that the members of a resource follow, and logs the writes to the staged ones.
+
+The coordinator has no watch on those keys, because each host can have a layer of its own. It lists them when
+a member has seen a write, and finds the transactions in between from the store's history.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+from etcd_agent.rollout.coordinator.rules import writes
+from etcd_agent.store.follower import with_remedy
+from etcd_client import Client, PermissionDenied
+from etcd_fleet.protocol.bundles import Keys, writes_to
+from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, revisions_of, tops_of
+from etcd_fleet.protocol.group_log import Base, GroupLog, Write, merged
+from etcd_fleet.protocol.holds import keys_of
+from etcd_fleet.protocol.records import HostStatus
+from etcd_fleet.protocol.subtrees import by_root, is_urgent, subtree_of, within
+from etcd_fleet.state.authors import find_writes
+from etcd_fleet.state.values import ValueStore, read_subtrees
+
+logger = logging.getLogger(__name__)
+
+_MOST_STEPS = 8
+"""So many transactions are read from the history at a time. Earlier ones show only in their keys' revisions."""
+_MOST_COPIES = 20
+"""After so many copies of single writes, a subtree is copied as a whole."""
+_MOST_UNREAD_ROOTS = 100
+"""Hosts that come and go would otherwise leave the bases of their layers without end."""
+
+
+@dataclass(frozen=True)
+class Readers:
+    """What the living members of a resource read, and which keys are staged for any of them."""
+
+    patterns: Mapping[str, tuple[str, ...]]
+    """For each root, the urgent patterns that all its readers have."""
+    trigger: str = ""
+    are_leases_urgent: bool = True
+
+    @classmethod
+    def of(cls, statuses: Collection[HostStatus], bases: Mapping[str, Base]) -> Readers:
+        """Combine the members' subtrees with those of absent hosts, whose writes must be logged too."""
+        patterns: dict[str, tuple[str, ...]] = {}
+        subtrees = [subtree_of(name) for name in {name for each in statuses for name in each.subtrees}]
+        for subtree in subtrees:
+            common = patterns.get(subtree.root, subtree.urgent)
+            patterns[subtree.root] = tuple(it for it in subtree.urgent if it in common and it[0] == "/")
+        if len(bases.keys() - patterns.keys()) <= _MOST_UNREAD_ROOTS + len(patterns):
+            patterns = {root: base.urgent for root, base in bases.items()} | patterns
+        trigger = max((subtree.trigger for subtree in subtrees), default="")
+        return cls(patterns, trigger, not trigger and all(each.policy.auto_urgent for each in statuses))
+
+    def lists(self, key: str) -> bool:
+        """Whether a key is urgent for all who read it, or nobody reads it."""
+        return all(is_urgent(key, self.patterns[top]) for top in tops_of(key) if top in self.patterns)
+
+    def stages(self, key: str, entry: Entry | None, known: Revisions) -> bool:
+        """Whether a write needs a rollout: it is a setting, or replaces one of the ``known`` ones."""
+        is_setting = entry is not None and not (entry.leased and self.are_leases_urgent)
+        return (is_setting or key in known) and not self.lists(key)
+
+    def changed(self, known: Revisions, listing: Entries) -> list[str]:
+        """Return the staged keys whose revisions in a listing are not the known ones."""
+        others = differing_keys(known, revisions_of(listing))
+        return [key for key in others if self.stages(key, listing.get(key), known)]
+
+
+class KeyReader:
+    """One reading of a resource's keys. ``log`` and ``bases`` have the result. Methods raise EtcdError."""
+
+    def __init__(
+        self,
+        client: Client,
+        values: ValueStore,
+        readers: Readers,
+        log: GroupLog,
+        bases: Mapping[str, Base],
+        seen: dict[str, Entry],
+    ) -> None:
+        """``seen`` has the values of the pending writes, which this reading keeps up to date."""
+        self.log, self.bases = log, {root: bases[root] for root in bases.keys() & readers.patterns.keys()}
+        self._client, self._values, self._readers, self._seen = client, values, readers, seen
+
+    @cached_property
+    def _roots(self) -> list[str]:
+        return sorted(self._readers.patterns)
+
+    def _listing(self, revision: int) -> Entries | None:
+        return read_subtrees(self._client, self._roots, revision, keys_only=True)
+
+    def read(self, revision: int) -> None:
+        """Log the writes up to a revision; with a trigger, only up to its latest put."""
+        if (listing := self._listing(revision)) is None:
+            return  # A compaction has come in between. The hosts ask again.
+        self._cover(listing, revision)
+        known, trigger = self._known, listing.get(self._readers.trigger)
+        if self._readers.trigger and (
+            trigger is None or known.get(self._readers.trigger) == trigger.mod_revision
+        ):
+            return
+        if trigger is not None:
+            listing = self._listing(trigger.mod_revision) or listing
+            self._take(trigger.mod_revision, self._readers.changed(known, listing), {}, listing)
+        else:
+            for at, keys, before, after in self._transactions(known, listing, revision):
+                self._take(at, keys, before, after)
+            tied = ((key, write.values[key]) for write in self.log.writes for key in write.urgent)
+            present = revisions_of(listing)
+            newest = {key: present.get(key, 0) == at for key, at in tied}
+            self.log = writes.without_urgent_keys(self.log, {key for key in newest if not newest[key]})
+        pending = {key for write in self.log.pending for key in write.values}
+        for key in self._seen.keys() - pending:
+            del self._seen[key]
+
+    @property
+    def _known(self) -> dict[str, int]:
+        return within(self.log.staged(merged(self.bases)), self._roots)
+
+    def _cover(self, listing: Entries, revision: int) -> None:
+        """Give each subtree a base for its urgent patterns. Keys that are newly staged count as stable."""
+        readers, before = self._readers, Readers({root: base.urgent for root, base in self.bases.items()})
+        roots = [root for root in self._roots if before.patterns.get(root) != readers.patterns[root]]
+        if not roots:
+            return
+        keys = {key: at for key, at in merged(self.bases).items() if not readers.lists(key)}
+        for key, entry in within(listing, roots).items():
+            if before.lists(key) and readers.stages(key, entry, {}):
+                keys[key] = entry.mod_revision
+        for root, own in by_root(keys, roots).items():
+            self.bases[root] = Base(readers.patterns[root], own)
+        staged = (key for write in self.log.writes for key in write.values if key not in write.urgent)
+        self.log = writes.without_urgent_keys(self.log, set(filter(readers.lists, staged)))
+        self.log = replace(self.log, revision=self.log.revision or revision)
+
+    def _transactions(
+        self, known: Revisions, listing: Entries, revision: int
+    ) -> Iterator[tuple[int, Sequence[str], Entries, Entries]]:
+        """Yield the revision and the keys of each write since ``known``, with the store before and after it."""
+        steps: list[tuple[int, Sequence[str], Entries, Entries]] = []
+        while (changed := self._readers.changed(known, listing)) and len(steps) < _MOST_STEPS:
+            deleted = [(key, revision) for key in changed if key not in listing]
+            dates = [write.revision for write in find_writes(self._client, deleted).values()]
+            at = max([*dates, *(listing[key].mod_revision for key in changed if key in listing)], default=0)
+            before = self._listing(at - 1) if len(dates) == len(deleted) and at > self.log.revision else None
+            if before is None:
+                break
+            if at < revision and not before.keys() <= listing.keys():  # Some deletions may have come later.
+                listing = self._listing(at) or listing
+            puts = [key for key, entry in listing.items() if entry.mod_revision == at]
+            steps.append((at, [*puts, *(before.keys() - listing.keys())], before, listing))
+            listing, revision = before, at - 1
+        for write in writes_to(set(changed), Keys({}, listing, revision, ())):
+            yield write.revision, write.keys, {}, listing
+        yield from reversed(steps)
+
+    def _take(self, revision: int, keys: Sequence[str], before: Entries, after: Entries) -> None:
+        """Log one transaction, which has changed ``keys``. ``before`` is empty if the history lacks it."""
+        known, trigger = self._known, self._readers.trigger
+        staged = [key for key in keys if self._readers.stages(key, after.get(key), known)]
+        puts = {key: after[key].mod_revision for key in staged if key in after}
+        new = self._values.find(puts, (), at=[revision])
+        same = self._unchanged({key: each for key, each in new.items() if key != trigger}, known)
+        self.log = writes.with_same_values(self.log, {key: puts[key] for key in same})
+        self.log = replace(self.log, revision=max(revision, self.log.revision))
+        self._seen |= new
+        if same.issuperset(staged):
+            return
+        changed, earlier = sorted(set(keys) - same), revisions_of(before) | known
+        about = find_writes(self._client, [(changed[0], revision)]).get((changed[0], revision))
+        write = Write(
+            revision,
+            tuple(key for key in changed if key != trigger),
+            *((about.author, about.note) if about else ()),
+        )
+        write = replace(
+            write,
+            values={key: after[key].mod_revision if key in after else 0 for key in changed},
+            before={key: earlier[key] for key in changed if key in earlier},
+            urgent=tuple(sorted(set(changed).difference(staged))),
+            leased=tuple(key for key in puts if after[key].leased and self._readers.are_leases_urgent),
+        )
+        self.log = writes.with_write(self.log, write)
+
+    def _unchanged(self, new: Entries, known: Revisions) -> set[str]:
+        """Return the keys whose puts have stored the known values. A missing value never ends a stop."""
+        wanted = {key: known[key] for key in new.keys() & known.keys()}
+        old = {key: each for key, each in self._seen.items() if wanted.get(key) == each.mod_revision}
+        missing = {key: at for key, at in wanted.items() if key not in old}
+        old |= self._values.find(missing, self._roots, at={new[key].mod_revision - 1 for key in missing})
+        stopped = keys_of(part for part in self.log.holds if part.is_stopped)
+        same = {key for key in old if (old[key].value, old[key].leased) == (new[key].value, new[key].leased)}
+        return same | (stopped & wanted.keys() - old.keys())
+
+
+class Copier:
+    """Keeps a copy of each value that a resource's records name. Its method raises EtcdError."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._counts: dict[str, int] = {}
+        self._is_permitted = True
+
+    def copy(
+        self,
+        values: ValueStore,
+        before: GroupLog,
+        log: GroupLog,
+        bases: Mapping[str, Base],
+        roots: Collection[str],
+    ) -> None:
+        """Copy the values that ``before`` lacks, and all values of the ``roots``, whose bases are new."""
+        old, named = set(_named(before)), sorted(set(_named(log)))
+        new = by_root(dict.fromkeys(key for key, _ in set(named) - old), bases)
+        try:
+            for root in (root for root in bases if self._is_permitted and (new[root] or root in roots)):
+                count = self._counts.get(values.folder(root), 0) + 1
+                is_whole = root in roots or count > _MOST_COPIES
+                wanted = [*bases[root].keys.items(), *named] if is_whole else set(named) - old
+                present = read_subtrees(self._client, [root], 0) if is_whole else None
+                values.save(root, str(log.number), self._read(values, root, wanted, present or {}, log))
+                if is_whole:
+                    values.delete_others(root, str(log.number))
+                self._counts[values.folder(root)] = 0 if is_whole else count
+        except PermissionDenied as error:
+            self._is_permitted = False
+            logger.warning("rollout: the last good keys end with a compaction: %s", with_remedy(error))
+
+    @staticmethod
+    def _read(
+        values: ValueStore, root: str, wanted: Collection[tuple[str, int]], present: Entries, log: GroupLog
+    ) -> list[Entries]:
+        """Return the wanted values of a subtree, in as many tables as one key has values."""
+        tables: list[dict[str, int]] = []
+        for key, revision in (pair for pair in dict.fromkeys(wanted) if root in tops_of(pair[0])):
+            with suppress(StopIteration):
+                next(table for table in tables if key not in table)[key] = revision
+                continue
+            tables.append({key: revision})
+        found: list[Entries] = []
+        for table in tables:
+            known = {key: each for key, each in present.items() if table.get(key) == each.mod_revision}
+            missing = {key: revision for key, revision in table.items() if key not in known}
+            found.append(known | values.find(missing, [root], at=log.revisions_before(missing)))
+        return found
+
+
+def _named(log: GroupLog) -> Iterator[tuple[str, int]]:
+    """Yield the key and the revision of each value in the log."""
+    for write in log.writes:
+        yield from ((key, at) for key, at in (*write.values.items(), *write.before.items()) if at)

@@ -1,0 +1,232 @@
+"""Holds the writes that hosts have rolled back or refuse, and releases them again.
+
+Hosts name the writes, by their health checks, probes, checks and dry runs. The rules for suspects and retries
+are those of a host without a group, in ``etcd_fleet/protocol/bundles.py``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
+
+from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_fleet.protocol import bundles
+from etcd_fleet.protocol.codes import HostState, Reason, State
+from etcd_fleet.protocol.group_log import Write, as_change
+from etcd_fleet.protocol.holds import Holds, keys_of, without_keys
+from etcd_fleet.protocol.logins import OLD_IS_REFUSED
+from etcd_fleet.protocol.parts import SINGLE_PART
+from etcd_fleet.protocol.records import ON_FAILURE, TEMPLATES, Change, HeldPart, HostFailure, RolloutRequest
+from etcd_fleet.protocol.subtrees import within
+
+_REFUSED = (Reason.PROBE_FAILS, Reason.HOST_REFUSES)
+
+# --- new holds ---
+
+
+def stop(
+    decision: Decision, writes: Sequence[Write], common: HeldPart, failing: Collection[str] = ()
+) -> None:
+    """Stop the values of these pending writes that the store still has. ``failing`` narrows them to parts."""
+    log, keys = decision.log, decision.log.keys()
+    last = {key: write.revision for write in log.pending for key in write.keys}
+    revisions = {write.revision for write in writes}
+    replaced = {key for key, revision in last.items() if revision not in revisions}
+    stopped = [part for part in log.holds if part.is_stopped]
+    suspected = bundles.suspects(writes, keys, failing, frozenset()) - replaced - keys_of(stopped)
+    common = replace(common, rollout=decision.progress.number, revision=decision.group.revision)
+    parts = [
+        replace(part, changes=tuple(map(as_change, part.changes)), revision=common.revision, patterns=())
+        for part in bundles.stops_of(log.log, keys, suspected, common)
+    ]
+    names = {name for write in writes for name in write.templates}
+    if names := names.difference(*(part.templates for part in stopped)):
+        is_among_others = common.is_among_others and bool(parts)
+        held = replace(common, name=SINGLE_PART, changes=(Change(0, (TEMPLATES,)),))
+        parts.append(replace(held, templates=tuple(sorted(names)), is_among_others=is_among_others))
+    decision.change_log(holds=(*without_keys(log.holds, suspected), *parts))
+
+
+def stop_failed(decision: Decision, failures: Sequence[HostFailure]) -> None:
+    """Stop the pending writes that were new to hosts which have rolled back, and ask for the undo if due."""
+    # A host that has got the writes one by one, and has kept some, clears those for the other hosts too.
+    narrowest = (it for it in failures if not any(set() < set(each.writes) < set(it.writes) for each in failures))
+    for failure in narrowest if decision.log.stable else ():
+        common = HeldPart(cause=failure.error, host=failure.host, is_among_others=True)
+        stop(decision, list(filter(failure.names, decision.log.pending)), common, failure.parts)
+    progress = decision.progress
+    is_stopped = any(part.has_verdict and part.rollout == progress.number for part in decision.log.holds)
+    may_undo = decision.stored.undo is None and not decision.is_halted_by_operator and progress.is_open
+    if failures and is_stopped and may_undo and decision.policy.on_failure == "undo":
+        request = RolloutRequest(rollout=progress.number, by=ON_FAILURE)
+        decision.put(decision.paths.undo(decision.resource), request, is_guarded=True)
+
+
+def stopping_failures(decision: Decision) -> list[HostFailure]:
+    """Return the rollbacks that stop the open rollout, even if a newer write has come meanwhile."""
+    progress, paths = decision.progress, decision.paths
+    own = [
+        failure
+        for host, failure in decision.stored.failures.items()
+        if not failure.old_files_fail
+        and paths.failure(decision.resource, host) not in decision.writes
+        and any(map(failure.names, decision.log.carried))
+    ]
+    is_untested = not progress.done or progress.stage == 0 < progress.last_stage
+    return own if is_untested or len(own) > decision.policy.max_failures else []
+
+
+def record(decision: Decision) -> None:
+    """Note the cause of a stopped rollout. Hold the writes that block it, for as long as they do."""
+    progress, log = decision.progress, decision.log
+    if not progress.is_open or progress.is_undone:
+        return
+    carried = {key for write in log.carried for key in write.keys}
+    others = tuple(part for part in log.holds if part.has_verdict or carried.isdisjoint(part.keys))
+    if progress.reason_code == Reason.ROLLED_BACK:
+        first = min(decision.failures.values(), key=lambda failure: failure.at, default=None)
+        cause = f"{first.host}: {first.error}" if first else progress.reason
+        decision.progress = replace(progress, cause=progress.cause or cause)
+    elif progress.reason_code in _REFUSED:
+        decision.change_log(holds=(*others, *without_keys(_refused(decision), keys_of(others))))
+    elif progress.reason_code == Reason.GROUP_HALTED and not decision.is_halted_by_operator:
+        decision.change_log(holds=(*others, *_in_way_of_repair(decision)))
+    elif progress.is_running and decision.observed.have_all_looked:
+        decision.progress = replace(progress, cause="", old_value_fails=False)
+        decision.change_log(holds=others)
+
+
+def _refused(decision: Decision) -> Holds:
+    """Note why members refuse the change, and return the writes that they blame."""
+    progress, observed, log = decision.progress, decision.observed, decision.log
+    statuses = {observed.host_of(member): observed.statuses[member] for member in sorted(observed.up_to_date)}
+    refusals = {host: status for host, status in statuses.items() if status.error}
+    latest = next((f"{host}: {status.error}" for host, status in refusals.items()), "")
+    fails = any(status.health.failing for status in refusals.values())
+    decision.progress = replace(progress, cause=_cause(progress.cause, latest), old_value_fails=fails)
+    if not log.stable or (fails and progress.done):
+        return ()  # Holding back what has repaired some hosts would break them again.
+    first = {part.name: part for part in log.holds if part.rollout == progress.number}
+    parts: dict[str, HeldPart] = {}
+    for host, status in refusals.items():
+        for part in status.refusal.parts:
+            revisions, known = {each.revision for each in part.changes}, first.get(part.name)
+            if changes := tuple(as_change(each) for each in log.carried if each.revision in revisions):
+                parts[part.name] = replace(
+                    part,
+                    changes=changes,
+                    cause=_cause(known.cause if known else "", part.cause),
+                    revision=known.revision if known else decision.group.revision,
+                    rollout=progress.number,
+                    host=host,
+                    old_value_fails=part.name in (status.health.failing or ()),
+                    is_old_target_dead=bool(known and known.is_old_target_dead),
+                )
+    return tuple(parts.values())
+
+
+def _cause(first: str, latest: str) -> str:
+    """Return the first cause, unless the account in use has failed or recovered since."""
+    return latest if not first or (latest and OLD_IS_REFUSED in first + latest) else first
+
+
+def _in_way_of_repair(decision: Decision) -> Iterator[HeldPart]:
+    """Yield the writes to working parts, if another resource's halt keeps them and a repair behind them."""
+    observed, log = decision.observed, decision.log
+    failing = {
+        name for member in observed.up_to_date for name in observed.statuses[member].health.failing or ()
+    }
+    changed = bundles.separable(list(map(as_change, log.carried)), log.keys()) if failing else ()
+    repair = keys_of(part for part in changed if part.name in failing)
+    for part in (each for each in changed if repair and repair.isdisjoint(each.keys)):
+        cause = decision.progress.reason
+        yield replace(part, state=State.WAITING_SLOT, cause=cause, rollout=decision.progress.number)
+
+
+# --- their end ---
+
+
+def release(decision: Decision) -> None:
+    """End the holds that a person has retried, and those for which what they have waited for has come."""
+    log, stored, paths = decision.log, decision.stored, decision.paths
+    if stored.release is not None:
+        decision.delete(paths.release(decision.resource), is_guarded=True)
+    requests = within(decision.context.retries, decision.bases)
+    unasked = bundles.retry(replace(log.log, holds=log.holds), requests).holds if requests else log.holds
+    retried = [part for part in log.holds if part not in unasked or _is_retried(decision, part)]
+    dead = {name for status in decision.observed.statuses.values() for name in status.health.dead}
+    kept = (part for part in log.holds if part not in retried and not _is_over(decision, part))
+    decision.change_log(
+        holds=tuple(
+            replace(part, is_old_target_dead=part.name in dead or OLD_IS_REFUSED in part.cause)
+            for part in kept
+        )
+    )
+    if retried:
+        retry(decision, retried)
+
+
+def retry(decision: Decision, parts: Collection[HeldPart]) -> None:
+    """Send held writes out again, also to the hosts that have rolled them back."""
+    log, keys = decision.log, keys_of(map(decision.log.log.whole, parts))
+    names = {name for part in parts for name in part.templates}
+    own = [each for each in log.pending if keys.intersection(each.keys) or names.intersection(each.templates)]
+    decision.change_log(
+        writes=tuple(
+            replace(each, retried=decision.group.revision) if each in own else each for each in log.writes
+        ),
+        holds=tuple(part for part in log.holds if part not in parts),
+        is_withdrawal=True,
+    )
+    for host, failure in decision.stored.failures.items():
+        if any(map(failure.names, own)):
+            decision.delete(decision.paths.failure(decision.resource, host), is_guarded=True)
+    if any(write.bundle for write in own):
+        decision.progress = replace(decision.progress.resumed(), bundle=decision.next_number)
+
+
+def _is_retried(decision: Decision, part: HeldPart) -> bool:
+    """Whether a person has asked for the retry of the hold's rollout."""
+    request, progress = decision.stored.release, decision.progress
+    if progress.is_open and part.rollout == progress.number:
+        return not progress.is_undone and decision.group.revision_of(decision.paths.retry) > part.revision
+    return request is not None and request.rollout in (0, part.rollout)
+
+
+def _is_over(decision: Decision, part: HeldPart) -> bool:
+    """Whether the reason of a hold has ended."""
+    observed, log = decision.observed, decision.log
+    if part.state == State.WAITING_SLOT:
+        return decision.group.halt is None
+    if not part.is_stopped:
+        return any(part.name in observed.statuses[member].released for member in observed.up_to_date)
+    own = [
+        each
+        for each in log.carried
+        if set(part.keys) & set(each.keys) or set(part.templates) & set(each.templates)
+    ]
+    if part.lacks_verdict:  # It only lets other writes pass, and is then tried again.
+        has_others = any(each.bundle for each in log.free) or any(
+            it.lacks_verdict for it in decision.progress.blamed
+        )
+        return not own and not has_others and observed.have_all_looked
+    # The host that was not sure has tried again, and has stayed healthy.
+    return bool(own) and any(
+        observed.host_of(member) == part.host
+        and part.host not in decision.stored.failures
+        and observed.statuses[member].state == HostState.DONE
+        and (observed.statuses[member].running or 0) >= max(write.bundle for write in own)
+        for member in observed.exposed_living
+    )
+
+
+def testers(decision: Decision) -> dict[str, tuple[str, ...]]:
+    """Choose one member for each held part, so that a wrong password is not sent by all hosts."""
+    observed = decision.observed
+    tests: dict[str, tuple[str, ...]] = {}
+    for part in decision.log.holds:
+        ranked = sorted((observed.host_of(member) != part.host, member) for member in observed.statuses)
+        readers = (member for _, member in ranked if within(part.revisions, observed.roots[member]))
+        if (member := next(readers, None)) and part.name not in tests.get(member, ()):
+            tests[member] = (*tests.get(member, ()), part.name)
+    return tests
