@@ -18,7 +18,7 @@ from pathlib import Path
 from setuptools import setup
 from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
-from setuptools_rust import build_rust
+from setuptools_rust import RustExtension, build_rust
 
 ROOT = Path(__file__).resolve().parent
 IN_PLACE = "ETCD_PY_IN_PLACE" in os.environ
@@ -70,6 +70,11 @@ class BuildPython(build_py):
 
 
 class BuildRust(build_rust):
+    def get_dylib_ext_path(self, ext: RustExtension, target_fname: str) -> str:
+        """Name each library NAME.abi3.so. Python 3.15 adds the platform, which no earlier Python imports."""
+        path = Path(super().get_dylib_ext_path(ext, target_fname))
+        return str(path.with_name(f"{path.name.partition('.')[0]}.abi3.so"))
+
     def run(self) -> None:
         if tree := os.environ.get("ETCD_PY_LIBRARIES_FROM"):
             for extension in self.extensions:
