@@ -1,7 +1,7 @@
 """Visits a web server as a browser would, and keeps only the kind of each answer.
 
-It runs in the agent and inside a rehearsal, so it imports only the standard library. OpenSSL judges the
-certificates.
+It runs in the agent and inside a rehearsal, so it imports only the standard library and this package.
+OpenSSL judges the certificates.
 """
 
 from __future__ import annotations
@@ -12,16 +12,18 @@ import re
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, lru_cache
 from urllib.parse import quote, urljoin, urlsplit
 
+from etcd_agent.rehearsal.connection import Connection
 from etcd_agent.rehearsal.sites import LOOP, NO_ANSWER, Answer, Fitness, Listener, Request, request_for
 
 _MOST_REDIRECTS = 20  # as in browsers
 _STATUS = re.compile(rb"HTTP/1\.[01] ([1-9][0-9][0-9])\b")
 _ADDRESS = re.compile(r"[0-9.]+|.*:.*")
 _URL_CHARACTERS = "/?&=%:@+,;[]*!$'()"
+_MOST_HANDSHAKES = 5
 _NO_FILE = "etcd-py-agent-rehearsal"
 
 
@@ -33,6 +35,25 @@ class Response:
     headers: Mapping[str, str] = field(default_factory=dict)
     backend: str = ""
     backend_path: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _Trust:
+    """How to shake hands with one site, and what it says about its certificate if that succeeds.
+
+    ``certificate`` is the only one that the context trusts, if there is such a one.
+    """
+
+    context: ssl.SSLContext
+    fitness: Fitness | None
+    certificate: bytes = b""
+    session: ssl.SSLSession | None = None
+
+    def after_rejecting(self, certificate: bytes) -> _Trust:
+        """Return what to try next. Trusting just that certificate still tests its name and its dates."""
+        if certificate == self.certificate:
+            return _Trust(_trusting_all(), Fitness.WRONG)
+        return _Trust(_trusting_only(certificate), Fitness.UNTRUSTED, certificate)
 
 
 class Visitor:
@@ -53,9 +74,7 @@ class Visitor:
         self._listeners = listeners
         self._hosts = hosts
         self._timeout_s = timeout_s
-        self._certificates: dict[tuple[Listener, str], bytes] = {}
-        self._distrusted: set[tuple[Listener, str]] = set()
-        self._fitness: dict[tuple[bytes, str], Fitness] = {}
+        self._trusts: dict[tuple[Listener, str], _Trust] = {}
 
     async def visit(self, first: Request) -> Answer:
         """Send a request, and follow its redirects."""
@@ -64,11 +83,9 @@ class Visitor:
         while True:
             response = await self.send(request)
             statuses.append(response.status)
-            if response.status and (certificate := self._certificates.get((request.listener, request.host))):
-                try:
-                    fitness.append(await self._fitness_of(certificate, request))
-                except OSError:  # A guess could make the next answer look worse.
-                    return Answer()
+            trust = self._trusts.get((request.listener, request.host))
+            if response.status and trust and trust.fitness is not None:
+                fitness.append(trust.fitness)
             has_cookie |= "set-cookie" in response.headers
             location = _location(request, response)
             target = re.split("[?#]", location)[0] or target
@@ -99,29 +116,39 @@ class Visitor:
         host = f"[{request.host}]" if ":" in request.host else request.host
         head = f"GET {request.path} HTTP/1.1\r\nHost: {host}\r\n{further_headers}"
         head += "User-Agent: etcd-py-agent\r\nConnection: close\r\n\r\n"
-        place = (request.listener, request.host)
-        try:
-            if (
-                request.listener.is_tls
-                and place not in self._distrusted
-                and not _ADDRESS.fullmatch(request.host)
-            ):
-                try:
-                    return await self._exchange(request, head, _trusting_host())
-                except ssl.SSLCertVerificationError:
-                    self._distrusted.add(place)
-            return await self._exchange(request, head, _trusting_all())
-        except (OSError, ValueError):
-            return Response()
+        with contextlib.suppress(OSError, ValueError):
+            if request.listener.is_tls:
+                return await self._exchange_over_tls(request, head)
+            async with self._connected(request.listener) as connection:
+                return await _exchange(connection, head)
+        return Response()
 
-    async def _exchange(self, request: Request, head: str, context: ssl.SSLContext) -> Response:
-        async with self._connected(request, context) as (reader, writer):
-            if (tls := writer.get_extra_info("ssl_object")) and tls.server_hostname:
-                self._certificates[request.listener, request.host] = tls.getpeercert(binary_form=True)
-            writer.write(head.encode())
-            while (response := await _read_head(reader)).status < 200:
-                continue  # such as Early Hints
-            return response
+    async def _exchange_over_tls(self, request: Request, head: str) -> Response:
+        """Send a request with the least trust that OpenSSL needs to accept the site's certificate.
+
+        The trust is kept for the site's later requests. They resume its session, as those of a browser do.
+        """
+        place, name = (request.listener, request.host), request.host
+        trust = self._trusts.get(place) or _Trust(_trusting_host(), Fitness.TRUSTED)
+        if _ADDRESS.fullmatch(name):
+            name, trust = "", self._trusts.get(place) or _Trust(_trusting_all(), None)
+        for _ in range(_MOST_HANDSHAKES):
+            async with self._connected(request.listener) as connection:
+                try:
+                    await connection.start_tls(trust.context, name, trust.session)
+                except ssl.SSLCertVerificationError:
+                    trust = trust.after_rejecting(connection.certificate)
+                    continue
+                except OSError:
+                    if trust.session is None:
+                        raise
+                    trust = replace(trust, session=None)  # A new visitor may still be served.
+                    continue
+                self._trusts[place] = trust  # A rehearsal does not wait for each response.
+                response = await _exchange(connection, head)
+                self._trusts[place] = replace(trust, session=connection.session)
+                return response
+        return Response()
 
     def _redirected(self, request: Request, location: str) -> Request | None:
         """Return the request to which a redirect leads; None unless that goes to this server."""
@@ -136,49 +163,14 @@ class Visitor:
         is_here = following.host in self._hosts and f":{following.listener.port}" in self._listeners
         return following if is_here and url.scheme in ("http", "https") else None
 
-    async def _fitness_of(self, certificate: bytes, request: Request) -> Fitness:
-        """Return whether the server's certificate is trusted, valid but from an unknown CA, or wrong.
-
-        If the host's CAs have rejected it, this connects again and trusts just that certificate, which tests
-        its name and dates. Raises OSError if that connection fails for another reason.
-        """
-        if (request.listener, request.host) not in self._distrusted:
-            return Fitness.TRUSTED
-        key = (certificate, request.host)
-        if key not in self._fitness:
-            try:
-                async with self._connected(request, _trusting_only(certificate)):
-                    self._fitness[key] = Fitness.UNTRUSTED
-            except ssl.SSLCertVerificationError:
-                self._fitness[key] = Fitness.WRONG
-        return self._fitness[key]
-
     @contextlib.asynccontextmanager
-    async def _connected(
-        self, request: Request, context: ssl.SSLContext
-    ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-        """Yield a connection that is ready for the request, within the time limit. Raises OSError."""
-        listener, loop = request.listener, asyncio.get_running_loop()
-        is_ipv6 = ":" in listener.host
-        with self._new_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET) as connection:
-            connection.setblocking(False)
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    async def _connected(self, listener: Listener) -> AsyncIterator[Connection]:
+        """Yield a connection, and limit the time of its use. Raises OSError."""
+        family = socket.AF_INET6 if ":" in listener.host else socket.AF_INET
+        with contextlib.closing(Connection(self._new_socket(family))) as connection:
             async with asyncio.timeout(self._timeout_s):
-                await loop.sock_connect(connection, (listener.host, listener.port))
-                if listener.has_proxy_protocol:
-                    own, other = connection.getsockname(), connection.getpeername()
-                    line = f"PROXY TCP{6 if is_ipv6 else 4} {own[0]} {other[0]} {own[1]} {other[1]}\r\n"
-                    await loop.sock_sendall(connection, line.encode())
-                name = "" if _ADDRESS.fullmatch(request.host) else request.host
-                reader, writer = await asyncio.open_connection(
-                    sock=connection.dup(),
-                    ssl=context if listener.is_tls else None,
-                    server_hostname=name if listener.is_tls else None,
-                )
-                try:
-                    yield reader, writer
-                finally:
-                    writer.transport.abort()
+                await connection.open(listener)
+                yield connection
 
 
 def _location(request: Request, response: Response) -> str:
@@ -189,13 +181,20 @@ def _location(request: Request, response: Response) -> str:
     return ""
 
 
-async def _read_head(reader: asyncio.StreamReader) -> Response:
+async def _exchange(connection: Connection, head: str) -> Response:
+    await connection.send(head.encode())
+    while (response := await _read_head(connection)).status < 200:
+        continue  # such as Early Hints
+    return response
+
+
+async def _read_head(connection: Connection) -> Response:
     """Read the status line and the headers of an HTTP response. Raises ValueError if it is not HTTP."""
-    found = _STATUS.match(await reader.readline())
+    found = _STATUS.match(await connection.read_line())
     if found is None:
         raise ValueError("no HTTP")
     headers = {}
-    while line := (await reader.readline()).decode(errors="replace").strip():
+    while line := (await connection.read_line()).decode(errors="replace").strip():
         name, _, value = line.partition(":")
         headers[name.lower()] = value.strip()
     return Response(int(found[1]), headers)

@@ -18,7 +18,7 @@ from etcd_agent import Staged, StagedFile
 from etcd_agent.model.results import FileState
 from etcd_agent.rehearsal import launch
 from etcd_agent.rehearsal.comparison import rehearse
-from etcd_agent.rehearsal.sites import NO_ANSWER, Fitness, Listener, Program, Request
+from etcd_agent.rehearsal.sites import Fitness, Listener, Program, Request
 from etcd_agent.rehearsal.stand_ins import without_secrets
 from etcd_agent.rehearsal.verdict import Change
 from etcd_agent.rehearsal.visitor import Visitor
@@ -269,8 +269,7 @@ def test_a_certificate_that_the_host_trusts_is_lost_to_one_that_it_does_not(ngin
     assert not rehearse(change, store | renewal, store, WAIT_S, lambda request: request.url, b"").refusal
 
 
-@pytest.mark.parametrize("closes_early", [False, True])
-def test_each_of_many_simultaneous_answers_has_its_certificate_judged(tmp_path, pems, closes_early):
+def test_each_of_many_simultaneous_answers_has_its_certificate_judged(tmp_path, pems):
     write_tree(tmp_path, pems)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "staging.pem")
@@ -282,8 +281,7 @@ def test_each_of_many_simultaneous_answers_has_its_certificate_judged(tmp_path, 
             with contextlib.closing(writer):
                 await reader.readuntil(b"\r\n\r\n")
                 await all_have_asked.wait()
-                if closes_early:
-                    server.close()
+                server.close()
                 writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
 
         server = await asyncio.start_server(serve, "127.0.0.1", ssl=context)
@@ -293,7 +291,34 @@ def test_each_of_many_simultaneous_answers_has_its_certificate_judged(tmp_path, 
             return await asyncio.gather(*map(visitor.visit, [request] * 3))
 
     found = {(each.status, each.certificate) for each in asyncio.run(visit_all())}
-    assert found == {(NO_ANSWER, None) if closes_early else (200, Fitness.WRONG)}
+    assert found == {(200, Fitness.WRONG)}
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_a_session_is_resumed_and_another_certificate_is_judged_anew(tmp_path, pems, version):
+    write_tree(tmp_path, pems)
+    contexts, resumed = {name: ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER) for name in pems}, []
+    for name, context in contexts.items():
+        context.load_cert_chain(tmp_path / name)
+        context.maximum_version = version
+
+    async def serve(reader, writer):
+        with contextlib.closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            resumed.append(writer.get_extra_info("ssl_object").session_reused)
+            writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+
+    async def visit_all():
+        visitor, found = Visitor(socket.socket, {}, (), WAIT_S), []
+        request = Request(Listener("127.0.0.1", *free_ports(1), is_tls=True), "shop.test")
+        for name in ("shop.pem", "shop.pem", "renewed.pem", "staging.pem"):
+            server = await asyncio.start_server(serve, *request.listener[:2], ssl=contexts[name])
+            with contextlib.closing(server):
+                found.append((await visitor.visit(request)).certificate)
+        return found
+
+    assert asyncio.run(visit_all()) == [*[Fitness.UNTRUSTED] * 3, Fitness.WRONG]
+    assert resumed == [False, True, False, False]
 
 
 def test_a_report_quotes_only_what_the_public_files_have(nginx):
