@@ -19,11 +19,12 @@ from .site_requests import SiteMap
 from .whole_files import password_files
 
 _NO_NAMES = ("_", "")
-# nginx knows three schemes in braces and $apr1$, and leaves the rest to crypt(3), whose results begin with $
-# or are those of DES. "!" and "*" lock a user out on purpose.
-_PASSWORD_LINE = re.compile(
-    rb"#|\s*\Z|[^:]*:([$!*]|\{(PLAIN|S?SHA)\}|(_[\w./]{19}|[\w./]{13}([\w./]{11})*)(:|\Z))"
-)
+# nginx knows three schemes in braces and $apr1$, and leaves the rest to crypt(3), whose results begin with
+# $ID$ or are those of DES. Eleven characters hold the 64 bits of DES, so the last has only 16 values.
+_DES = rb"[./a-zA-Z0-9]{10}[.26AEIMQUYcgkosw]"
+_HASH = rb"\$[a-z0-9,=]+\$|\{(PLAIN|S?SHA)\}|(_[\w./]{8}|[./a-zA-Z0-9]{2})(%b)+(:|\Z)" % _DES
+# "!" and "*" lock a user out on purpose, alone or before the hash.
+_PASSWORD_LINE = re.compile(rb"#|\s*\Z|[^:]*:([!*]+(:|\Z)|[!*]*(%b))" % _HASH)
 
 
 def check_sites(conf: str, staged: Staged) -> None:

@@ -334,10 +334,27 @@ def test_a_password_file_stays_readable_for_the_workers(nginx):
 
 def test_a_password_file_gains_no_line_that_nginx_cannot_match(nginx):
     login = nginx.site(f"auth_basic a; auth_basic_user_file {nginx.files}/users;", "login.test")
-    hashes = ("$apr1$a$b", "$2y$05$a", "{SHA}a", "{SSHA}a", "{PLAIN}a b", "abJnggxhB/yWI:a comment", "!", "*")
+    hashes = (
+        "$apr1$a$b",
+        "!$2y$05$a",
+        "{SHA}a",
+        "{SSHA}a",
+        "{PLAIN}a b",
+        "abJnggxhB/yWI:a comment",
+        "!",
+        "*",
+    )
     good = "# Staff\r\n\r\n" + "".join(f"user{at}:{each}\r\n" for at, each in enumerate(hashes))
     assert nginx.merge({"conf.d/login.conf": login, "users": good})[0] == 0
-    for line in ("ann:hunter2", "ann:", "ann hunter2", "ann: {PLAIN}hunter2", "ann:{SHA256}hunter2"):
+    like_hashes = ("ann:$hunter2", "ann:!hunter2", "ann:hunter2hunter", "ann:hunter2_hunts")
+    for line in (
+        *like_hashes,
+        "ann:hunter2",
+        "ann:",
+        "ann hunter2",
+        "ann: {PLAIN}hunter2",
+        "ann:{SHA256}hunter2",
+    ):
         found, said = nginx.merge({"users": good + line})
         assert found == 3 and "users:11: the line has no hash" in said and "hunter2" not in said, said
     write_tree(nginx.files, {"users": good + line})
