@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from urllib.parse import unquote_to_bytes
 
 from etcd_agent.rehearsal import launch
-from etcd_agent.rehearsal.sites import Answer, Request, listeners_by_name, request_for
+from etcd_agent.rehearsal.sites import SAMPLE, Answer, Request, listeners_by_name, request_for
 from etcd_agent.rehearsal.verdict import Change, declaration, described, word_for
 from etcd_common.expected_answers import NAME
 
@@ -24,7 +24,7 @@ class Report:
     lines: tuple[str, ...] = ()
 
 
-def requests_of(change: Change, changed: Collection[str]) -> list[Request]:
+def requests_of(change: Change, changed: Collection[str], samples: Collection[Request] = ()) -> list[Request]:
     """Return what to ask: declared URLs, then new ones and those of the ``changed`` files, then the rest."""
     known = set(change.old.bypasses())
     bypasses = (each for each in change.new.bypasses() if each not in known)
@@ -32,10 +32,26 @@ def requests_of(change: Change, changed: Collection[str]) -> list[Request]:
     declared = (request_for(listeners, *each.parts) for each in change.expected if not each.is_pattern)
     untouched = {each for each, file in change.old.requests.items() if file not in changed}
     derived = sorted(
-        [*change.new.requests, *change.old.requests, *bypasses],
+        [*change.new.requests, *change.old.requests, *bypasses, *samples],
         key=lambda each: (each in untouched, len(each.path)),
     )
     return list(dict.fromkeys([*declared, *derived]))
+
+
+def _moved_samples(change: Change) -> dict[Request, tuple[str, str]]:
+    """Return the requests for sample files that the change leads to another file, with the old and the new.
+
+    A directory without an index gives no other sign that its files are served. A new location for a
+    directory is left out if a backend had its requests, because that directory may be created later.
+    """
+    found = {}
+    for request in dict.fromkeys([*change.old.samples(), *change.new.samples()]):
+        if request.front_page in change.old.requests and request.front_page in change.new.requests:
+            new = change.new.file_of(request)
+            old = change.old.file_of(request) if new else None
+            if new and old is not None and old != new and (old or not request.path.endswith(SAMPLE)):
+                found[request] = old, new
+    return found
 
 
 def rehearse(
@@ -55,16 +71,19 @@ def rehearse(
     """
     if change.old.program is None or change.new.program is None:
         raise launch.NoRehearsalError("the server runs in a container")
-    requests = requests_of(change, new)
+    samples = _moved_samples(change)
+    requests = requests_of(change, new, samples)
     if not requests:
         return Report(lines=tuple(_unasked(change, [], url_of)))
     listeners = listeners_by_name(change.old.requests)
-    before = launch.answers(change.old.program(), old, listeners, requests, served=None, start_s=start_s)
+    program = replace(change.old.program(), sample_files=[file for file, _ in samples.values()])
+    before = launch.answers(program, old, listeners, requests, served=None, start_s=start_s)
     served = [at for at, answer in enumerate(before) if answer.is_served]
     listeners, asked = listeners_by_name(change.new.requests), requests[: len(before)]
     after = before
     if new != old:  # Otherwise only the declarations have changed.
-        after = launch.answers(change.new.program(), new, listeners, asked, served=served, start_s=start_s)
+        program = replace(change.new.program(), sample_files=[file for _, file in samples.values()])
+        after = launch.answers(program, new, listeners, asked, served=served, start_s=start_s)
     answers = dict(zip(requests, zip(before, after, strict=False), strict=False))
     losses, differences = _compared(change, answers, url_of, public)
     unmet = list(_unmet(change, answers))
@@ -98,7 +117,7 @@ def _compared(
         text = f"{url}{' over IPv6' * (':' in request.listener.host)}: {old}{was} -> {new}{now}"
         if loss:
             losses[text] = declaration(url, before, after, loss)
-        elif old != new or now:
+        elif (old != new or now) and SAMPLE not in request.path:
             differences.append(text)
     return losses, differences
 

@@ -2,10 +2,11 @@
 
 from etcd_agent.rehearsal.launch import check, variables_of
 from etcd_agent.rehearsal.live import problems
-from etcd_agent.rehearsal.sites import NO_ANSWER, Listener, Match, Program, Request, Site, Sites
+from etcd_agent.rehearsal.sites import NO_ANSWER, SAMPLE, Listener, Match, Program, Request, Site, Sites
 
 __all__ = [
     "NO_ANSWER",
+    "SAMPLE",
     "Listener",
     "Match",
     "Program",

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from etcd_agent.rehearsal import isolation, network
-from etcd_agent.rehearsal.sites import NO_ANSWER, Answer, Listener, Program, Request
+from etcd_agent.rehearsal.sites import NO_ANSWER, SAMPLE, Answer, Listener, Program, Request
 from etcd_agent.rehearsal.stubs import HEADER, Stubs
 from etcd_agent.rehearsal.visitor import Response, Visitor
 
@@ -61,6 +61,10 @@ def main() -> None:
             isolation.put(path, base64.b64decode(content), *access)
         for path, text in program.own_files.items():
             isolation.put(path, text.encode())
+        for path in program.sample_files:
+            folder, name = os.path.split(path)
+            if name.startswith(SAMPLE) and os.path.isabs(folder) and os.path.isdir(folder):
+                isolation.put(path, b"")
         isolation.put(_RESOLVERS, resolvers)
         isolation.limit_children()
         if networks is None:

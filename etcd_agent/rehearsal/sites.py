@@ -10,6 +10,8 @@ from typing import NamedTuple
 NO_ANSWER, LOOP = 0, -1
 """They stand in the place of a status."""
 REFUSALS = (401, 403)
+SAMPLE = "etcd-py-any-file"
+"""The stem of a file that exists only in a rehearsal, and stands for all files of its directory."""
 
 
 class Listener(NamedTuple):
@@ -37,6 +39,10 @@ class Request(NamedTuple):
     @property
     def url(self) -> str:
         return self.origin + self.path
+
+    @property
+    def front_page(self) -> Request:
+        return self._replace(path="/")
 
 
 class Fitness(enum.IntEnum):
@@ -124,6 +130,8 @@ class Program:
     """It may ask one backend for permission before it passes a request to another."""
     password_files: Collection[str] = ()
     """Files in nginx's format. The copies get a further user, who visits the pages behind the logins."""
+    sample_files: Collection[str] = ()
+    """Those that are named after ``SAMPLE`` are created, if their directories exist."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -135,6 +143,10 @@ class Sites:
     site_of: Callable[[Request], Site | None]
     bypasses: Callable[[], Sequence[Request]] = tuple
     """Returns requests that one rule takes from another that may refuse them. Only new ones are asked."""
+    samples: Callable[[], Sequence[Request]] = tuple
+    """Returns a request for a ``SAMPLE`` file in each location. Those whose file changes are asked."""
+    file_of: Callable[[Request], str | None] = lambda request: None
+    """The file that the server opens for a request: "" if it opens none, and None if that is unknown."""
     program: Callable[[], Program] | None = None
     """None if the server cannot be run beside the real one."""
     backends: Mapping[str, str] = field(default_factory=dict)

@@ -9,7 +9,18 @@ import enum
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from etcd_agent.rehearsal.sites import LOOP, NO_ANSWER, REFUSALS, Answer, Fitness, Match, Request, Site, Sites
+from etcd_agent.rehearsal.sites import (
+    LOOP,
+    NO_ANSWER,
+    REFUSALS,
+    SAMPLE,
+    Answer,
+    Fitness,
+    Match,
+    Request,
+    Site,
+    Sites,
+)
 from etcd_common.expected_answers import CERTIFICATE, OTHER_SITE, Expectation
 
 
@@ -68,6 +79,9 @@ class Change:
     def _loss(self, request: Request, before: Answer, after: Answer) -> Loss | None:
         if not (before.is_served or before.is_refused) or after.is_maintenance or after.end == 429:
             return None
+        if SAMPLE in request.path:  # The other requests show all but a missing directory.
+            was_found = 200 in (before.end, before.after_login)
+            return Loss.OF_STATUS if was_found and _lost_status(before, after) == 404 else None
         old, new = self.old.site_of(request), self.new.site_of(request)
         if old and new and new.match > old.match:  # It is a new site.
             return None
@@ -82,8 +96,11 @@ class Change:
             # The path is only a sample of what was refused, so a missing file protects no other.
             is_missing = after.status == 404 and self.new.looks_for_file(request)
             is_open = 200 <= after.end < 300 or after.is_folder or is_missing
-            # Behind a login there were visitors, and a missing index page protects nothing.
-            is_lost = is_open or (before.end == 401 and not (after.is_refused or after.is_served))
+            # A login or an allowed address has let some visitors in. A site may refuse strangers with 404
+            # or by hanging up instead of 403, but only while it exists.
+            is_silent = after.end == NO_ANSWER or 400 <= after.end < 500
+            still_refuses = before.end == 403 and is_silent and request.front_page in self.new.requests
+            is_lost = is_open or not (after.is_refused or after.is_served or still_refuses)
         elif request in self.old.requests or any(each.url == request.url for each in self.expected):
             is_lost = not after.is_served
         else:  # A backend, or a page for all paths, does not prove that a new location has had visitors.

@@ -13,6 +13,7 @@ from etcd_agent import Use, rehearsing
 
 from ..common import web_service
 from ..common.answers import Request
+from ..common.path_examples import paths_matching
 from . import access, check, conditions, references, sections, site_name
 from .frontend_probe import ANY_HOST
 from .sections import Section
@@ -20,7 +21,13 @@ from .sections import Section
 _MOST_PATHS = 48
 _CONTROL = "/run/etcd-py-rehearsal"
 _OF_HOST = re.compile(r"(?i)hdr(_\w+)?\(host\)|ssl_fc_sni")
-_OF_PATH = re.compile(r"(?:\A|\[)(path|url|base)(_beg|_dir)?(,|\Z)")
+_OF_PATH = re.compile(r"(?:\A|\[)(?:path|url|base)(?:_(?P<method>beg|dir|end|sub|reg))?(?:,|\Z)")
+_EXPRESSIONS: Mapping[str, Callable[[str], str]] = {
+    "end": lambda value: f"{re.escape(value)}$",
+    "sub": re.escape,
+    "reg": str,
+}
+"""The regular expression for a value, by the method of matching."""
 _MAP = re.compile(r"\bmap(?!_reg)\w*\(([^,)]+)")
 _ROUTE = re.compile(r"(?P<host>\.?[\w-]{1,63}(?:\.[\w-]{1,63})*\.?)?(?::[0-9]+)?(?P<path>/.*)?", re.ASCII)
 
@@ -58,21 +65,28 @@ def describe(files: Files, *, can_start: bool) -> rehearsing.Sites:
     requests: dict[rehearsing.Request, str] = {}
     named: dict[tuple[str, int, str], str] = {}
     unasked, counting = [], set[rehearsing.Listener]()
+    backends = {each.name: each for each in files.proxies if each.kind == "backend"}
     for section in (each for each in files.proxies if each.kind != "backend"):
         listeners = list(_listeners(section)) if section.is_http else []
         unasked += [] if listeners else [f"{section.kind} {section.name}"]
         if any(word.startswith("track-sc") for line in section.lines for word in line):
             counting.update(listeners)
-        routes = list(_routes(section, files.read))
+        routes = [
+            route
+            for each in (section, *_backends_of(section, backends))
+            for route in _routes(each, files.read)
+        ]
         hosts = {host: file for host, _, file in routes if host}
         paths = sorted({"/", *(path for host, path, _ in routes if not host)}, key=lambda it: (len(it), it))
+        if listeners and len(paths) > _MOST_PATHS:
+            unasked.append(f"{len(paths) - _MOST_PATHS} paths of {section.kind} {section.name}")
         own_name = site_name.of(section)
         for listener in listeners:
             named |= {(listener.host, listener.port, host): file for host, file in hosts.items()}
             default = listener.host if own_name == Request().host else own_name
             pairs = (*product([default, *hosts], paths[:_MOST_PATHS]), *(it[:2] for it in routes if it[0]))
             for host, path in pairs:
-                request = rehearsing.Request(listener, host, quote(path, "/%", errors="surrogateescape"))
+                request = rehearsing.Request(listener, host, quote(path, "/%?", errors="surrogateescape"))
                 requests[request] = hosts.get(host, "")
 
     def site_of(request: rehearsing.Request) -> rehearsing.Site:
@@ -128,17 +142,30 @@ def _listeners(section: Section) -> Iterator[rehearsing.Listener]:
                 yield rehearsing.Listener(host, int(port), "ssl" in options, has_header)
 
 
+def _backends_of(section: Section, backends: Mapping[str, Section]) -> list[Section]:
+    """Return the backends to which a section may pass requests. A computed name may be that of any."""
+    names = {words[0] for each in ("use_backend", "default_backend") for words in section.arguments(each)}
+    is_computed = any("%[" in name for name in names)
+    return [each for name, each in backends.items() if is_computed or name in names]
+
+
 def _routes(section: Section, read: Callable[[str], str]) -> Iterator[tuple[str, str, str]]:
     """Yield (host, path, file) for each host name or URL path that the rules of an HAProxy section match on.
 
     The host is "" for a rule about only the path. The file is the map or pattern file with the value, or "".
     """
+    if section.arguments("stats"):
+        yield "", (section.arguments("stats", "uri") or [["/haproxy?stats"]])[-1][0], ""
     for line in section.lines:
         for at, word in enumerate(line):
-            if _OF_HOST.search(word) or _OF_PATH.search(word):
+            if (of_path := _OF_PATH.search(word)) or _OF_HOST.search(word):
                 is_condition = line[0] == "acl" or "{" in line[:at]
-                for value, file in _values(word, line[at + 1 :] if is_condition else [], read):
-                    if route := _ROUTE.fullmatch(value):
+                words = list(takewhile("}".__ne__, line[at + 1 :])) if is_condition else []
+                method = dict(pairwise(words)).get("-m", of_path["method"]) if of_path else ""
+                for value, file in _values(word, words, read):
+                    if method in _EXPRESSIONS:
+                        yield from (("", path, file) for path in paths_matching(_EXPRESSIONS[method](value)))
+                    elif route := _ROUTE.fullmatch(value):
                         yield _host_like(route["host"] or ""), route["path"] or "/", file
 
 
@@ -149,7 +176,7 @@ def _values(sample: str, words: Sequence[str], read: Callable[[str], str]) -> It
     file is "".
     """
     paths = _MAP.findall(sample)
-    for option, word in pairwise(["", *takewhile("}".__ne__, words)]):
+    for option, word in pairwise(["", *words]):
         if option == "-f":
             paths.append(word)
         elif option != "-m" and not word.startswith("-"):

@@ -10,11 +10,12 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property, lru_cache
+from functools import cached_property
 from urllib.parse import quote, unquote, urlsplit
 
 from etcd_agent import UpstreamCheck
 
+from ..common.path_examples import matches, paths_matching
 from . import access, references
 from .configuration import Configuration, Directive
 
@@ -26,7 +27,7 @@ _LOCATION = re.compile(r"(=|\^~|~\*|~|) ?(.*)", re.DOTALL)
 _PROXIED = re.compile(r"(?P<scheme>https?)://(?P<upstream>[^/$]+)(?P<path>/.*)?")
 _HOST_NAME = re.compile(r"[A-Za-z0-9][\w.-]*", re.ASCII)
 _FIXED_START = re.compile(r"\^(/[\w/-]*)")
-_PLAIN_PATH = re.compile(r"(/\.?\w[\w.~-]*)+/?")
+_FIXED_FOLDER = re.compile(r"/[^$]*")
 _ANY_IPV4, _ANY_IPV6 = "0.0.0.0", "[::]"
 _REDIRECTS = ("redirect", "permanent")
 _MOST_JUMPS = 10  # nginx's limit of internal redirects
@@ -159,7 +160,8 @@ class SiteMap:
         """Return all Host headers that are known to select the server, as ``host_header`` does."""
         names = self.names_of(listener.server)
         plain = (name.removeprefix(".") for name in names)
-        wildcards = (f"www{name[1:]}" for name in names if name.startswith("*."))
+        domains = (name.removeprefix("*") for name in names if name.startswith(("*.", ".")))
+        wildcards = (f"any{each}" if f"www{each}" in self._by_name else f"www{each}" for each in domains)
         if found := list(filter(_HOST_NAME.fullmatch, (*plain, *wildcards))):
             return found
         is_default = self.default_among(self._sharing(listener.host, listener.port)) is listener.server
@@ -189,7 +191,47 @@ class SiteMap:
         """Yield each location that refuses a regular expression, with some paths that match it."""
         for modifier, pattern, location in self._locations(server):
             if modifier.startswith("~") and self._may_refuse(location):
-                yield location, _paths_matching(pattern)
+                yield location, paths_matching(pattern)
+
+    def rule_paths(self, server: Directive) -> Iterator[str]:
+        """Yield paths for the expressions of rewrites, and for those of locations that begin with ^."""
+        locations = list(self._locations(server))
+        patterns = [pattern for modifier, pattern, _ in locations if "~" in modifier and pattern[:1] == "^"]
+        for block in (server, *(each for *_, each in locations)):
+            patterns += (line.arguments[0] for line in self._lines(block, "rewrite") if line.arguments)
+        return (path for pattern in patterns for path in paths_matching(pattern))
+
+    def file_paths(self, server: Directive, stem: str) -> Iterator[str]:
+        """Yield a path for each location, where possible, that leads to a file with this stem."""
+        yield f"/{stem}"
+        for modifier, pattern, _ in self._locations(server):
+            for path in paths_matching(pattern)[:1] if modifier.startswith("~") else [f"{pattern}/"]:
+                folder, _, name = path.rpartition("/")
+                if modifier != "=" and path.startswith("/") and name.partition(".")[0] in ("", "file"):
+                    yield f"{folder.rstrip('/')}/{stem}{name.removeprefix('file')}"
+
+    def file_for(self, server: Directive, path: str) -> str | None:
+        """Return the file that ``root`` or ``alias`` makes of a path.
+
+        Returns "" if a backend or a ``return`` answers instead, and None if only nginx can tell the file.
+        """
+        location = self._location_for(server, path) or server
+        if any(line.name.endswith("_pass") for line in self._bodies[location]):
+            return ""
+        if self._redirects(server, path) or self._redirects(location, path):
+            return ""
+        rewrites = (line for each in (server, location) for line in self._lines(each, "rewrite"))
+        is_rewritten = any(matches(word, path) for line in rewrites for word in line.arguments[:1])
+        if is_rewritten or self._words([location], "try_files")[:1] not in ([], ["$uri"]):
+            return None
+        for block in reversed((*location.blocks, location)):
+            for folder in self._words([block], "root"):
+                return folder + path if _FIXED_FOLDER.fullmatch(folder) else None
+            for folder in self._words([block], "alias"):
+                modifier, start = _pattern_of(block)
+                is_fixed = modifier in ("", "^~") and _FIXED_FOLDER.fullmatch(folder)
+                return folder + path.removeprefix(start) if is_fixed else None
+        return f"html{path}"
 
     def bypassing_paths(self, server: Directive) -> Iterator[str]:
         """Yield paths that a regular expression takes away from a folder that may refuse them."""
@@ -197,11 +239,11 @@ class SiteMap:
         expressions = [(pattern, each) for modifier, pattern, each in locations if modifier.startswith("~")]
         folders = [(pattern, each) for modifier, pattern, each in locations if modifier in ("", "^~")]
         for pattern, each in expressions:
-            folders += ((it, each) for it in _paths_matching(pattern) if pattern[:1] == "^" or it[-1] == "/")
+            folders += ((it, each) for it in paths_matching(pattern) if pattern[:1] == "^" or it[-1] == "/")
         for folder, block in (("/", server), *folders):
             if folder.startswith("/") and self._may_refuse(block):
                 for pattern, location in (each for each in expressions if each[1] is not block):
-                    paths = _paths_matching(pattern, folder.rstrip("/"))
+                    paths = paths_matching(pattern, folder.rstrip("/"))
                     yield from (it for it in paths if self._location_for(server, it) is location)
 
     def looks_for_file(self, server: Directive, path: str) -> bool:
@@ -243,7 +285,7 @@ class SiteMap:
         if modifier == "^~" or (nested and _pattern_of(nested)[0] in ("=", "~", "~*")):
             return nested or longest
         for modifier, pattern, location in locations:
-            if modifier.startswith("~") and _matches(pattern, path, ignores_case=modifier == "~*"):
+            if modifier.startswith("~") and matches(pattern, path, ignores_case=modifier == "~*"):
                 return self._location_for(location, path) or location
         return nested or longest
 
@@ -251,7 +293,7 @@ class SiteMap:
         """Whether ``return`` or ``rewrite`` in the block answers the request."""
         rewrites = (line.arguments for line in self._lines(block, "rewrite") if len(line.arguments) > 1)
         return bool(self._lines(block, "return")) or any(
-            (words[-1] in _REDIRECTS or "://" in words[1]) and _matches(words[0], path) for words in rewrites
+            (words[-1] in _REDIRECTS or "://" in words[1]) and matches(words[0], path) for words in rewrites
         )
 
     def _refuses(self, location: Directive) -> bool:
@@ -318,25 +360,3 @@ def _pattern_of(location: Directive) -> tuple[str, str]:
     found = _LOCATION.fullmatch(" ".join(location.arguments))
     assert found is not None
     return found[1], found[2]
-
-
-@lru_cache(maxsize=1024)
-def _paths_matching(pattern: str, folder: str = "") -> list[str]:
-    """Try paths in a folder that are made of the words in a regular expression: one for each that fits."""
-    forms = ("/file.{}", "/.{}", "/{}", "/{}/")
-    choices = [[folder + each for each in (re.sub(r"[\\^$]", "", pattern), "/.env", "/file~")]]
-    words = re.findall(r"[\w-]+", pattern.replace("?", ""))
-    choices += ([folder + form.format(word) for form in forms] for word in words)
-    fitting = (
-        [it for it in paths if _PLAIN_PATH.fullmatch(it) and _matches(pattern, it)] for paths in choices
-    )
-    return [paths[0] for paths in fitting if paths]
-
-
-def _matches(pattern: str, path: str, *, ignores_case: bool = False) -> bool:
-    """Whether a regular expression of nginx matches. One that Python cannot read does not."""
-    try:
-        in_python = re.sub(r"\(\?<(?=\w)", "(?P<", pattern)
-        return re.search(in_python, path, re.IGNORECASE if ignores_case else 0) is not None
-    except re.error:
-        return False

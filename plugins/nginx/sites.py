@@ -40,7 +40,9 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
         front_pages.setdefault(rehearsing.Request(asked, hosts[0] or asked.host), server)
         refused = dict(sites.refused_patterns(server))
         unasked += (f"the location in {location.where}" for location, paths in refused.items() if not paths)
-        samples = {"/", *sites.sample_paths(server), *chain(*refused.values())}
+        samples = {"/", *sites.sample_paths(server), *sites.rule_paths(server), *chain(*refused.values())}
+        if len(samples) > _MOST_PATHS:
+            unasked.append(f"{len(samples) - _MOST_PATHS} paths of the site in {server.where}")
         paths = sorted(samples, key=lambda path: (len(path), path))[:_MOST_PATHS]
         for host, path in (*((host, "/") for host in hosts), *((hosts[0], path) for path in paths)):
             request = rehearsing.Request(asked, host or asked.host, quote(path, errors="surrogateescape"))
@@ -52,6 +54,12 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
             for page, server in front_pages.items()
             for path in sites.bypassing_paths(server)
         ],
+        samples=lambda: [
+            page._replace(path=quote(path, errors="surrogateescape"))
+            for page, server in front_pages.items()
+            for path in sites.file_paths(server, rehearsing.SAMPLE)
+        ],
+        file_of=choice.file_of,
         site_of=choice.site_of,
         limits_of=choice.limits_of,
         looks_for_file=choice.looks_for_file,
@@ -138,6 +146,12 @@ class _Choice:
         if not listeners:
             return False
         return self._sites.looks_for_file(self._server_for(listeners, request.host)[0], unquote(request.path))
+
+    def file_of(self, request: rehearsing.Request) -> str | None:
+        listeners = self._sites.reached_at(request.listener.host, request.listener.port)
+        if not listeners:
+            return None
+        return self._sites.file_for(self._server_for(listeners, request.host)[0], unquote(request.path))
 
     def _server_for(self, listeners: Sequence[Listener], name: str) -> tuple[Directive, rehearsing.Match]:
         host, port, labels = listeners[0].host, listeners[0].port, name.split(".")

@@ -69,7 +69,22 @@ backend shop
 backend api
   server a 10.0.0.6:443 ssl verify none check
 backend other
+  http-request deny if { path_beg /debug }
+  http-request deny if { path_end .env } || { path -m sub /.git } || { path_reg ^/v[12]/keys$ }
   server a 127.0.0.1:8000
+frontend office
+  bind :81
+  default_backend closed
+backend closed
+  http-request deny unless { src 10.0.0.0/8 }
+listen statistics
+  bind :82
+  stats uri /numbers
+  stats auth ann:a
+listen usual_statistics
+  bind :83
+  stats auth bob:b
+  stats enable
 """
 
 
@@ -258,6 +273,87 @@ def test_a_regular_expression_must_take_no_request_from_a_location_that_refuses_
     assert not is_lost or not nginx.rehearse("sites/a", old, new, declarations_in(report)).refusal
 
 
+def is_refused_until_declared(server, *change):
+    report = server.rehearse(*change)
+    assert "requests get another answer" in report.lines[0], report
+    assert not report.refusal or not server.rehearse(*change, declarations_in(report)).refusal
+    return bool(report.refusal)
+
+
+def nginx_with(folder, site):
+    """Return an nginx whose default server hangs up, and whose site has files but no index below /."""
+    require_rehearsals()
+    files = dict.fromkeys(["www/index.html", "www/about.html", "www/assets/a.js", "media/a.png"], "")
+    main = MAIN.replace("return 200", "return 444")
+    site = f"server {{ listen 80; server_name a.test; {site} }}"
+    return Server(folder, NGINX, {"nginx.conf": main, "sites/a": site, **files})
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_lost"),
+    [
+        ("a.test", "b.test", True),
+        ("listen 80", "listen 81", True),
+        ("allow", "return 500; allow", True),
+        ("allow", "return 301 /; allow", True),
+        ("allow", "return 444; allow", False),
+        ("allow", "return 404; allow", False),
+    ],
+)
+def test_a_site_that_refuses_strangers_must_not_break(tmp_path, old, new, is_lost):
+    nginx = nginx_with(tmp_path, "allow 10.0.0.0/8; deny all;")
+    assert is_refused_until_declared(nginx, "sites/a", old, new) is is_lost
+
+
+FILES = """root TOP/www; location /media/ { alias TOP/media/; }
+  location /assets/ { try_files $uri =404; } location ~ \\.js$ { expires 7d; }"""
+PROXY = "location / { proxy_pass http://app; }"
+
+
+@pytest.mark.parametrize(
+    ("site", "old", "new", "is_lost"),
+    [
+        (FILES, "TOP/media/", "TOP/meida/", True),
+        (FILES, "TOP/media/", "TOP/media", True),
+        (FILES, "location /media/", "location /meida/", True),
+        (FILES, "try_files", "root TOP/www/assets; try_files", True),
+        (FILES, "expires", "root TOP/ww; expires", True),
+        ("root TOP/media;", "media", "meida", True),
+        ("location / { root TOP/www; }", "location", STATIC + "location", True),
+        (PROXY, "location", STATIC + "location", True),
+        (FILES + "auth_basic a; auth_basic_user_file TOP/www/about.html;", "TOP/media/", "TOP/meida/", True),
+        (FILES, "TOP/media/", "TOP/www/assets/", False),
+        (FILES, "alias TOP/media/", "root TOP", False),
+        (FILES, "alias TOP/media/", "set $top TOP; root $top", False),
+        (FILES, "alias TOP/media/", "rewrite ^/media/(.*) /assets/$1", False),
+        (FILES, "alias TOP/media/", "root TOP/ww; proxy_pass http://app", False),
+        (FILES, "location /assets/ { try_files $uri =404; }", "", False),
+        (PROXY, "location", f"root TOP/www; {STATIC} location", False),
+        (PROXY, "location", "location /.well-known/ { root TOP/later; } location", False),
+    ],
+)
+def test_a_directory_without_an_index_must_keep_serving_files(tmp_path, site, old, new, is_lost):
+    nginx = nginx_with(tmp_path, site)
+    before = sorted(tmp_path.rglob("*"))
+    assert is_refused_until_declared(nginx, "sites/a", old, new) is is_lost
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+@pytest.mark.parametrize(
+    ("site", "old", "new"),
+    [
+        (r"location ~* /(?:uploads|files)/.*\.php$ { deny all; }", "uploads", "upload"),
+        (r"location ~* \.(?:bak|in[ci])$ { deny all; }", "[ci]", "c"),
+        ("rewrite ^/about-us$ /about.html permanent;", "about.html", "abuot.html"),
+        ("location ~ ^/v[12]/users/[0-9]+$ { proxy_pass http://app; }", "[12]", "2"),
+        ("server_name *.b.test; } server { listen 80; server_name www.b.test;", "*.b", "b"),
+        ("server_name .b.test;", " .b", " b"),
+    ],
+)
+def test_what_only_a_pattern_names_is_asked(tmp_path, site, old, new):
+    assert is_refused_until_declared(nginx_with(tmp_path, f"root TOP/www; {site}"), "sites/a", old, new)
+
+
 def test_a_certificate_that_the_host_trusts_is_lost_to_one_that_it_does_not(nginx, pems):
     trusted = ssl.get_default_verify_paths().cafile
     certificate = pems["shop.pem"][pems["shop.pem"].index("-----BEGIN CERT") :]
@@ -348,6 +444,12 @@ def test_what_cannot_be_asked_is_named(nginx):
     assert f"could not be asked: the site in {nginx.folder}/sites/new:1" in report.lines
 
 
+def test_the_paths_beyond_the_limit_are_counted(nginx):
+    locations = "".join(f"location /{number} {{ return 204; }}" for number in range(50))
+    report = nginx.rehearse("sites/new", "", f"server {{ listen 80; server_name a.test; {locations} }}")
+    assert f"could not be asked: 3 paths of the site in {nginx.folder}/sites/new:1" in report.lines
+
+
 def test_files_that_do_not_start_are_no_rehearsal(nginx):
     with pytest.raises(launch.NoRehearsalError, match="the new files do not start"):
         nginx.rehearse("sites/blog", "root", "rot")
@@ -407,6 +509,14 @@ def test_stand_ins_keep_the_names_of_certificates(nginx, pems):
         ("haproxy.cfg", "bind :80", "bind :80 accept-proxy", "-> no answer"),
         ("haproxy.cfg", "path_beg /admin/", "path_beg /admni/", "/admin/: 401 -> 200"),
         ("haproxy.cfg", "backend api\n", "backend api\n  http-request deny\n", "200 from backend api -> 403"),
+        ("haproxy.cfg", "/debug", "/debgu", "/debug: 403 -> 200"),
+        ("haproxy.cfg", ".env", ".evn", "/file.env: 403 -> 200"),
+        ("haproxy.cfg", ".git", ".gti", "/.git: 403 -> 200"),
+        ("haproxy.cfg", "[12]", "1", "/v2/keys: 403 -> 200"),
+        ("haproxy.cfg", "stats auth ann:a", "", "/numbers: 401 -> 200"),
+        ("haproxy.cfg", "stats auth bob:b", "", "/haproxy?stats: 401 -> 200"),
+        ("haproxy.cfg", "default_backend closed", "", ":81/: 403 -> 503"),
+        ("haproxy.cfg", "bind :81", "bind :81 accept-proxy", ":81/: 403 -> no answer"),
         ("routes.map", "shop.test shop", "shop.test shop\nblog.test api", ""),
         ("haproxy.cfg", "10.0.0.5:80", "10.0.0.8:81", ""),
     ],
