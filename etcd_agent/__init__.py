@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from etcd_agent.selinux.domain import labelling_new_files
     from etcd_agent.store.keyspace import View
     from etcd_agent.systemd import units
+    from etcd_agent.templates.reads import follows_keys as follows_keys
     from etcd_fleet.protocol.records import PartPattern
 
     rehearsing = for_plugins
@@ -133,6 +134,7 @@ _PLACES = {
     "surroundings": "containers.surroundings",
     "twin": "containers.twin",
     "mounts": "disk.mounts",
+    "follows_keys": "templates.reads:follows_keys",
     "rehearsing": "rehearsal.for_plugins",
 }
 

@@ -35,6 +35,7 @@ class Output(NamedTuple):
     file: RenderedFile
     subtrees: tuple[str, ...] | None
     searches: tuple[Search, ...] = ()
+    has_plugin: bool = False
 
 
 class Offer(NamedTuple):
@@ -111,7 +112,7 @@ def _changed_subtrees(resource: Resource, kept: _Kept, snapshot: Snapshot) -> se
     changed |= {key: now[key] for key in kept.opened ^ snapshot.opened if key in now}
     for key, entry in now.items():
         old = before.get(key)
-        if old is None or old.value != entry.value:
+        if old is None or old.value != entry.value or old.leased != entry.leased:
             changed[key] = entry
     names = View(resource, Snapshot(0, 0, changed)).keys()  # as templates name them, also with layers
     return {top for name in names for top in subtrees_with(name)}
@@ -119,7 +120,9 @@ def _changed_subtrees(resource: Resource, kept: _Kept, snapshot: Snapshot) -> se
 
 def _offer(kept: Rendered, changed: set[str]) -> Offer:
     names = (
-        name for name, (_, read, _) in kept.outputs.items() if read is not None and changed.isdisjoint(read)
+        name
+        for name, output in kept.outputs.items()
+        if output.subtrees is not None and changed.isdisjoint(output.subtrees)
     )
     return Offer(kept.basis, frozenset(names))
 

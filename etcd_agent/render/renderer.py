@@ -154,13 +154,13 @@ class Renderer:
         self._environment.globals.update(FUNCTIONS)
         self._environment.filters.update(FILTERS)
 
-    def _environment_of(self, template: Template) -> TemplateSandbox:
-        """The shared environment, or a copy with the template's own delimiters."""
-        found = self._delimited.get(template.delimiters)
+    def _environment_of(self, delimiters: tuple[str, ...]) -> TemplateSandbox:
+        """The shared environment, or a copy with a template's own delimiters."""
+        found = self._delimited.get(delimiters)
         if found is None:
-            names = _DELIMITERS[: len(template.delimiters)]
-            options: dict[str, Any] = dict(zip(names, template.delimiters, strict=True))
-            found = self._delimited[template.delimiters] = self._environment.overlay(**options)
+            names = _DELIMITERS[: len(delimiters)]
+            options: dict[str, Any] = dict(zip(names, delimiters, strict=True))
+            found = self._delimited[delimiters] = self._environment.overlay(**options)
         return found
 
     def check(self, resource: Resource) -> None:
@@ -184,7 +184,7 @@ class Renderer:
         If it computes the name of one, all files in the template directory are added, since it could be any
         of them.
         """
-        environment = self._environment_of(template)
+        environment = self._environment_of(template.delimiters)
         contents = template.contents
         wanted: list[str | None]
         wanted = [template.src] if contents is None else list(self._references(environment, contents, None))
@@ -208,7 +208,7 @@ class Renderer:
         return [
             mistake
             for template in _rendering(resource)
-            for mistake in mistakes(self._environment_of(template), template, names, view)
+            for mistake in mistakes(self._environment_of(template.delimiters), template, names, view)
         ]
 
     def render(
@@ -234,13 +234,16 @@ class Renderer:
             return [_copied(index, template, offer, view) for index, (template, offer) in pairs]
         context = self._context(view, functions)
         rendered, may_keep_secret = [], False
+        reload = cache(self._reload)  # Many templates can include the same files.
         for index, (template, offer) in enumerate(zip_longest(resource.templates, offers)):
             with reads.recorded() as loading:
                 compiled = self._load(template)
             basis = Basis(frozenset(loading.templates), owner_ids(template), frozenset(functions))
             known: frozenset[ItemName] = frozenset()
-            if offer is not None and self._still_holds(template, offer.basis, basis):
-                basis, known = offer
+            if offer is not None:
+                included = reload(template.delimiters, offer.basis.templates)
+                if offer.basis == basis._replace(templates=basis.templates | included):
+                    basis, known = offer
             names, outputs, loaded = _item_names(template, view, known), {}, set(basis.templates)
             for name in (name for name in names if name not in known):
                 with reads.recorded() as read:
@@ -256,7 +259,7 @@ class Renderer:
                 if read.has_secret or (may_keep_secret and read.is_volatile):
                     file = with_secret(file)
                 subtrees = None if read.is_volatile else tuple(read.subtrees)
-                outputs[name] = Output(file, subtrees, tuple(read.searches))
+                outputs[name] = Output(file, subtrees, tuple(read.searches), read.has_plugin)
                 loaded |= read.templates
             rendered.append(Rendered(basis._replace(templates=frozenset(loaded)), names, outputs))
         return rendered
@@ -278,24 +281,20 @@ class Renderer:
         cause = f"the key {key} is not as expected" if key else "it cannot be rendered from these keys"
         return RenderError(Message(text, f"{place}: {cause}; {SEE_THE_LOG}"))
 
-    def _still_holds(self, template: Template, earlier: Basis, now: Basis) -> bool:
-        """Whether the basis of an earlier rendering is unchanged.
-
-        ``now`` has only the template's own file; the files that it has included are loaded here.
-        """
+    def _reload(
+        self, delimiters: tuple[str, ...], earlier: frozenset[reads.LoadedTemplate]
+    ) -> set[reads.LoadedTemplate]:
+        """Load the template files of an earlier rendering again, and return them as they are now."""
         with reads.recorded() as loading:
-            for name, _ in earlier.templates:
+            for name, _ in earlier:
                 with suppress(OSError, jinja2.TemplateError):  # rendering reports it
-                    self._environment_of(template).get_template(name)
-        return earlier == now._replace(templates=now.templates | loading.templates)
+                    self._environment_of(delimiters).get_template(name)
+        return loading.templates
 
     def _context(self, view: View, functions: Mapping[str, Function]) -> dict[str, Any]:
-        def bound(function: Function) -> Function:
-            return reads.volatile(lambda *arguments, **named: function(view, *arguments, **named))
-
         return {
             **functions_of(view),
-            **{name: bound(function) for name, function in functions.items()},
+            **{name: reads.of_plugin(function, view) for name, function in functions.items()},
             "revision": view.revision,
             "host": self._host_id,
         }
@@ -344,7 +343,7 @@ class Renderer:
 
     def _load(self, template: Template) -> jinja2.Template:
         contents = template.contents
-        environment = self._environment_of(template)
+        environment = self._environment_of(template.delimiters)
         loaded: jinja2.Template = self._run(
             template.src,
             lambda: (

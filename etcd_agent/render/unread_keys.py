@@ -31,8 +31,9 @@ def key_use(resource: Resource, entries: Mapping[str, Entry], templates: Sequenc
         return KeyUse()
     lasting = [key for key, entry in entries.items() if not entry.leased]
     outputs = [output for each in templates for output in each.outputs.values()]
-    # The function of a plugin may read any key, and a copy records nothing.
-    if not templates or resource.has_whole_files or any(each.subtrees is None for each in outputs):
+    # A plugin may read any key in its other hooks, and a copy records nothing.
+    is_unknown = resource.has_whole_files or any(each.subtrees is None or each.has_plugin for each in outputs)
+    if not templates or is_unknown:
         return KeyUse(key_count=len(lasting))
     reading = _Reading(resource, entries, outputs)
     newest = heapq.nlargest(_NEWEST_KEYS, lasting, key=lambda key: entries[key].mod_revision)

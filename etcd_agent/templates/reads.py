@@ -13,12 +13,14 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import wraps
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource
 from etcd_agent.store.keyspace import View
 
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+_FOLLOWS_KEYS = "_follows_keys"
 _EVERY_KEY = ""
 _NOT_LITERAL = re.compile(r"[*?[\\]")
 
@@ -49,6 +51,7 @@ class Reads:
 
     ``subtrees`` are relative to the resource's prefix, and have no slash at their end. ``needs_keys``: it
     has listed keys, or read a value without a default. ``has_secret``: it has read an opened value.
+    ``has_plugin``: it has called a plugin's function.
     """
 
     subtrees: set[str] = field(default_factory=set)
@@ -57,6 +60,7 @@ class Reads:
     is_volatile: bool = False
     needs_keys: bool = False
     has_secret: bool = False
+    has_plugin: bool = False
 
 
 _reads: ContextVar[Reads | None] = ContextVar("reads", default=None)
@@ -95,6 +99,30 @@ def volatile(function: Callable[..., Any]) -> Callable[..., Any]:
     def noted(*arguments: Any, **named: Any) -> Any:
         note_volatile()
         return function(*arguments, **named)
+
+    return noted
+
+
+def follows_keys(function: _Function) -> _Function:
+    """Mark a plugin's function, so that a file which calls it is rendered again only if its keys change.
+
+    Its result and its warnings must follow from its arguments, the resource and the keys. It must keep no
+    value for a later call, and use neither ``View.layers``, ``View.without`` nor ``last_known``, whose reads
+    are not recorded.
+    """
+    setattr(function, _FOLLOWS_KEYS, True)
+    return function
+
+
+def of_plugin(function: Callable[..., Any], view: View) -> Callable[..., Any]:
+    """Return a plugin's function as templates call it. Without ``follows_keys`` it is volatile."""
+    is_volatile = not getattr(function, _FOLLOWS_KEYS, False)
+
+    def noted(*arguments: Any, **named: Any) -> Any:
+        if reads := _reads.get():
+            reads.has_plugin = True
+            reads.is_volatile |= is_volatile
+        return function(view, *arguments, **named)
 
     return noted
 

@@ -61,9 +61,8 @@ class Extra:
         allowed = settings.get("extra_from_keys") is True
         if allowed and not view.resource.covers(TOP):
             reader.fail(TOP, f"is not watched; with extra_from_keys the resource's keys must have {TOP!r}")
-        for key in view.keys(TOP):
-            if key != TOP and not key.startswith(f"{TOP}/"):
-                continue
+        # A search for all keys that begin with TOP would count as a read of every key.
+        for key in (*filter(reader.exists, [TOP]), *view.keys(f"{TOP}/")):
             if not allowed:
                 reader.fail(key, f"extra lines from keys need extra_from_keys = true in [plugins.{plugin}]")
             place = key.removeprefix(TOP) or "/"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from etcd_agent import View, refuse_change, warn
+from etcd_agent import View, follows_keys, refuse_change, warn
 
 from ..common.directives import Directive, Keys, Values, line, parameters
 from ..common.key_reader import NAME, shown
@@ -44,6 +44,7 @@ def upstream_body(keys: Keys, top: str, values: Values) -> list[Directive]:
     return [line("{}", method), *servers] if method != "round_robin" else servers
 
 
+@follows_keys
 def included_servers(view: View, top: str) -> list[Row]:
     """The servers of ``top``, such as "/upstreams/app", for an ``upstream`` block of the administrator."""
     keys = Keys(view, fields.PLUGIN, fields.LEVELS)

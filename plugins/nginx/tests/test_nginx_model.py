@@ -17,6 +17,8 @@ from etcd_agent import RenderError, View
 from etcd_agent.model.omissions import Refusal, collected
 from etcd_agent.model.results import Entry, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
+from etcd_agent.render.render_cache import RenderCache
+from etcd_agent.render.unread_keys import key_use
 from tests.plugin_support import functions_of, rendered, renderer_of, resource_of, snapshot_of
 from tests.unit.agent.support import nginx_module
 
@@ -418,3 +420,36 @@ def test_random_is_refused_for_an_nginx_that_lacks_it(tmp_path: Path, top: str) 
     assert "    random;\n" in text_for("1.20.1")
     with pytest.raises(RenderError, match=r"a/method: random needs nginx 1\.15\.1 or later; \S+ is 1\.14\.1"):
         text_for("1.14.1")
+
+
+@pytest.mark.parametrize(
+    ("key", "entry", "rendered"),
+    [
+        ("/upstreams/a/servers/2", Entry(b"10.0.0.2:80", 2), ["/a"]),
+        ("/upstreams/b/method", Entry(b"random", 2), ["/b"]),
+        ("/services/b/1", Entry(b"10.0.0.3:80", 2, leased=True), ["/b"]),
+        ("/services/a/1", Entry(b"10.0.0.1:80", 2, leased=True), ["/a"]),
+        ("/upstreams/other/servers/1", Entry(b"10.0.0.4:80", 2), []),
+        ("/extra/upstreams/a", Entry(b"keepalive 2;", 2), ["/a", "/b"]),
+    ],
+)
+def test_only_the_lists_of_servers_whose_keys_change_are_rendered_again(
+    key: str, entry: Entry, rendered: list[str]
+) -> None:
+    contents = '{{% set upstream = "/upstreams/{}" %}}{{% include "nginx:servers.inc" %}}'
+    templates = tuple(Template("own", f"/{name}", contents=contents.format(name)) for name in "ab")
+    own = resource_of("nginx", {"services": "/services", "extra_from_keys": True}, templates=templates)
+    renderer, functions, cache = renderer_of("nginx"), functions_of("nginx", own), RenderCache()
+    dests: list[str] = []
+
+    def render(*arguments: Any) -> Any:
+        answers = renderer.render_changes(*arguments[:2], functions, arguments[2])
+        dests[:] = [output.file.dest for each in answers for output in each.outputs.values()]
+        return answers
+
+    before = snapshot_of({"/upstreams/a/servers/1": "10.0.0.1:80", "/services/a/1": "10.0.0.1:80"})
+    cache.render(own, before, render)
+    for snapshot in (replace(before, entries={**before.entries, key: entry}), before):
+        assert cache.render(own, snapshot, render) == renderer.render(own, snapshot, functions)
+        assert dests == rendered
+    assert not key_use(own, *cache.latest(own)).unread
