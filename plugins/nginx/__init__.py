@@ -189,20 +189,21 @@ def agent_adapt(
     settings = settings_of(resource)
     if settings is None or resource.has_whole_files:
         return None
-    view = View(resource, snapshot)
-    resolved = references.adapt(view, settings.conf, files, previous)
+    view, configuration = View(resource, snapshot), inclusion.around(settings.conf, files)
+    resolved = references.adapt(view, configuration, files, previous)
     checked = instance_health.adapt(view, snapshot, settings.conf, {**files, **resolved.files}, previous)
     adapted, warnings = {**resolved.files, **checked.files}, [*resolved.warnings, *checked.warnings]
-    if settings.check:
-        warnings += (each.message for each in inclusion.unread(settings.conf, files))
+    if settings.check and configuration:
+        warnings += (each.message for each in inclusion.unread(configuration, files))
         if all(previous.get(dest) == each for dest, each in {**files, **adapted}.items()):
-            warnings += _unloaded_edits(settings, files)  # otherwise a reload follows
+            warnings += _unloaded_edits(
+                settings, inclusion.including(configuration, files)
+            )  # otherwise a reload follows
     return Adapted(adapted, tuple(warnings))
 
 
-def _unloaded_edits(settings: Settings, files: Mapping[str, bytes]) -> list[str]:
+def _unloaded_edits(settings: Settings, including: Sequence[str]) -> list[str]:
     """Warn of sites that nginx has not loaded. A reload could put an unfinished edit into force."""
-    including = inclusion.including(settings.conf, files)
     try:
         outdated = _nginx(settings).observe(including).outdated if including else ""
     except process.HiddenError:
@@ -371,9 +372,9 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | list[Problem
         configuration = Configuration(settings.conf)
         closed = whole_files.unreadable_files(configuration, applied, workers[0]) if workers else ()
         return [*rehearsing.problems(resource, applied, sites.describe(configuration, None)), *closed] or None
-    expected = _expected_marker(applied)
+    expected = _expected_marker(applied) if settings.marker else None
     timeout_s = resource.health.timeout_s
-    if settings.marker and expected and (problem := _marker_problem(settings.marker, expected, timeout_s)):
+    if expected and (problem := _marker_problem(settings.marker, expected, timeout_s)):
         return problem
     return upstream_health.problems(resource, settings.conf, applied) or None
 

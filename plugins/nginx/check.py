@@ -27,7 +27,7 @@ def check(
     parent = None if user else os.path.dirname(staged.directory)  # only the agent can enter its state folder
     try:
         with tempfile.TemporaryDirectory(prefix="nginx-check-", dir=parent) as directory:
-            copy = tree.copy_tree(conf, staged, directory, invocation)
+            copy = tree.copy_tree(conf, staged, directory, invocation, copies_all=user is not None)
             if user:
                 _hand_over(directory, user)
             dump = _run(copy, invocation, user, timeout_s)

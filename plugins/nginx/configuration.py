@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cache, cached_property
+from typing import Final
 
 from etcd_agent import CheckError, surroundings
 
@@ -46,26 +47,22 @@ class File:
         return self.text.startswith(resolver.HEADER.decode())
 
 
-@dataclass(frozen=True, slots=True, eq=False)
 class Directive:
-    """A statement where nginx reads it. ``blocks`` are those around it, from the outermost, in any file."""
+    """A statement where nginx reads it. ``blocks`` are those around it, from the outermost, in any file.
 
-    statement: Statement
-    file: File
-    blocks: tuple[Directive, ...]
+    ``context`` is the outermost block, such as "http" or "stream"; "" outside of all. These are plain
+    attributes, because a pass reads them for each directive many times.
+    """
 
-    @property
-    def name(self) -> str:
-        return self.statement.name
+    __slots__ = ("arguments", "blocks", "context", "file", "name", "statement")
 
-    @property
-    def arguments(self) -> list[str]:
-        return self.statement.arguments
-
-    @property
-    def context(self) -> str:
-        """The outermost block, such as "http" or "stream"; "" outside of all."""
-        return self.blocks[0].name if self.blocks else ""
+    def __init__(self, statement: Statement, file: File, blocks: tuple[Directive, ...]) -> None:
+        self.statement: Final = statement
+        self.file: Final = file
+        self.blocks: Final = blocks
+        self.name: Final[str] = statement.name
+        self.arguments: Final = statement.arguments
+        self.context: Final[str] = blocks[0].name if blocks else ""
 
     @property
     def where(self) -> str:
@@ -73,8 +70,11 @@ class Directive:
 
     @property
     def is_upstream(self) -> bool:
-        is_placed = len(self.blocks) == 1 and self.statement.is_block
-        return self.name == "upstream" and is_placed and len(self.arguments) == 1
+        return (
+            self.name == "upstream"
+            and self.statement.is_block
+            and len(self.blocks) == len(self.arguments) == 1
+        )
 
 
 class Configuration:
@@ -87,7 +87,7 @@ class Configuration:
         self.view = surroundings.files()
         self.folder = os.path.dirname(conf)
         self.files: dict[str, File] = {}
-        on_host = real_paths()
+        self.real_on_host = on_host = real_paths()
         self._real = cache(self.view.real) if surroundings.is_container() else on_host
         self._dests = {on_host(dest): self.view.inside(dest) for dest in contents or {}}
         self._contents = {on_host(dest): each for dest, each in (contents or {}).items()}
@@ -121,6 +121,13 @@ class Configuration:
             for statement in file.statements:
                 if _is_include(statement) and statement not in file.includes:
                     yield f"{file.path}:{statement.line}", self.path(statement.arguments[0])
+
+    def is_on_disk(self, file: File) -> bool:
+        """Whether nginx would read this text if it opened the file now."""
+        try:
+            return file.real not in self._contents or self.view.read(file.path) == self._contents[file.real]
+        except OSError:
+            return False
 
     def path(self, word: str) -> str:
         """The path that a word of a directive names.
@@ -168,7 +175,7 @@ class Configuration:
         """The files that nginx would include, in its order; None for a plain name that does not exist."""
         if "\0" in pattern:
             return None
-        if not _WILDCARDS & set(pattern):
+        if _WILDCARDS.isdisjoint(pattern):
             real = self._real(pattern)
             there = real in self._contents or (self.view.exists(pattern) and real not in self._removed)
             return [pattern] if there else None
@@ -179,8 +186,8 @@ class Configuration:
         above, name = os.path.split(pattern)
         folders = {self.view.real(each): each for each in (above, *self.view.glob(above))}
         for real in self._dests.keys() - known:
-            folder, new = os.path.split(real)
-            if folder in folders and _is_match(new, name):
+            folder, _, new = real.rpartition("/")
+            if (folder := folder or "/") in folders and _is_match(new, name):
                 found.add(os.path.join(folders[folder], new))
             elif _is_match(self._dests[real], pattern):
                 found.add(self._dests[real])
@@ -193,11 +200,17 @@ def real_paths() -> Callable[[str], str]:
 
     @cache
     def real(path: str) -> str:
-        folder, name = os.path.split(path)
-        is_plain = name not in ("", ".", "..") and not os.path.islink(path)
-        return os.path.join(of_folder(folder), name) if is_plain else os.path.realpath(path)
+        folder, _, name = path.rpartition("/")
+        is_plain = folder and name not in ("", ".", "..") and not os.path.islink(path)
+        return f"{of_folder(folder).rstrip('/')}/{name}" if is_plain else os.path.realpath(path)
 
     return real
+
+
+def read_file(path: str) -> bytes:
+    """Return a file of the host. Raises OSError."""
+    with open(path, "rb", buffering=0) as file:  # pathlib is slow for thousands of files.
+        return file.read()
 
 
 def _statements_of(real: str, text: str) -> list[Statement]:
@@ -214,8 +227,7 @@ def _is_include(statement: Statement) -> bool:
 
 def _is_match(path: str, pattern: str) -> bool:
     """glob(7): ``*`` stops at a slash and does not match a leading dot."""
-    names, wanted = path.split("/"), pattern.split("/")
-    return len(names) == len(wanted) and all(
+    return path.count("/") == pattern.count("/") and all(
         fnmatch.fnmatchcase(name, want) and (not name.startswith(".") or want.startswith("."))
-        for name, want in zip(names, wanted, strict=True)
+        for name, want in zip(path.split("/"), pattern.split("/"), strict=True)
     )

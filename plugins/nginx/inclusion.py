@@ -10,13 +10,12 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from pathlib import Path
 
 from etcd_agent import CheckError, Resource, UpstreamCheck, surroundings
 
 from ..common import resolver
 from . import fields
-from .configuration import Configuration, real_paths
+from .configuration import Configuration, read_file, real_paths
 
 _SERVERS = re.compile(rb".*\n# The servers of (\S+)\n")
 
@@ -73,16 +72,22 @@ def require_loadable(conf: str, files: Mapping[str, bytes]) -> None:
             raise CheckError(each.message)
 
 
-def unread(conf: str, files: Mapping[str, bytes]) -> Iterator[Unread]:
+def around(conf: str, files: Mapping[str, bytes]) -> Configuration | None:
+    """Return the configuration with a resource's files; None if the plugin has written none of them, or if it
+    cannot be read.
+    """
+    return _read(conf, files) if _ours(files) else None
+
+
+def unread(configuration: Configuration, files: Mapping[str, bytes]) -> Iterator[Unread]:
     """Find the written files that nginx does not include. ``files`` are those of a resource."""
-    if (ours := _ours(files)) and (configuration := _read(conf, files)):
-        yield from _unread(configuration, ours)
+    return _unread(configuration, _ours(files))
 
 
 def unread_dests(conf: str, files: Mapping[str, bytes]) -> set[str]:
     """Return the paths of the files that ``unread`` finds."""
-    if (ours := _ours(files)) and (configuration := _read(conf, files)):
-        return {dest for dest in ours if os.path.realpath(dest) not in configuration.files}
+    if configuration := around(conf, files):
+        return {dest for dest in _ours(files) if os.path.realpath(dest) not in configuration.files}
     return set()
 
 
@@ -100,7 +105,7 @@ def _ours(files: Mapping[str, bytes]) -> dict[str, bytes]:
 
 
 def _unread(configuration: Configuration, ours: Mapping[str, bytes]) -> Iterator[Unread]:
-    conf, real = configuration.main.path, real_paths()
+    conf, real = configuration.main.path, configuration.real_on_host
     missing = [dest for dest in ours if real(dest) not in configuration.files]
     blocks = {
         f"{fields.FOLDERS.get(each.context)}/{each.arguments[0]}": each
@@ -126,20 +131,16 @@ def _unread(configuration: Configuration, ours: Mapping[str, bytes]) -> Iterator
             yield Unread(f"no site includes {dest}, so the keys of {key} have no effect; {remedy}", False)
 
 
-def including(conf: str, files: Mapping[str, bytes]) -> list[str]:
+def including(configuration: Configuration, files: Mapping[str, bytes]) -> list[str]:
     """The administrator's files that include one of the plugin's among ``files``."""
-    ours = set(map(real_paths(), _ours(files)))
-    try:
-        found = Configuration(conf, files).files.values() if ours else ()
-    except CheckError:
-        return []
+    ours = set(map(configuration.real_on_host, _ours(files)))
     return [
         file.real if surroundings.is_container() else file.path
-        for file in found
+        for file in configuration.files.values()
         if any(each.real in ours for included in file.includes.values() for each in included)
     ]
 
 
 def on_disk(paths: Iterable[str]) -> dict[str, bytes]:
     """The contents of those of the files that exist."""
-    return {path: Path(path).read_bytes() for path in paths if os.path.isfile(path)}
+    return {path: read_file(path) for path in paths if os.path.isfile(path)}

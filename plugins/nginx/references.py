@@ -12,13 +12,13 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
-from etcd_agent import Adapted, CheckError, View, warn
+from etcd_agent import Adapted, View, warn
 
 from ..common import resolver, undefined
 from ..common.extra_lines import Extra
 from ..common.registered import Instances
 from . import blocks, fields, grammar, names
-from .configuration import Configuration, Directive, File, real_paths
+from .configuration import Configuration, Directive, File
 
 PASSES = ("proxy_pass", "fastcgi_pass", "uwsgi_pass", "scgi_pass", "grpc_pass", "memcached_pass")
 # These mark a name that never had keys. It may be a host after all, so it is looked up again in each pass.
@@ -38,9 +38,15 @@ def host_of(target: str) -> str:
     return re.sub(r"\A(?!unix:)[\w\0]+://", "", target).partition("/")[0]
 
 
-def adapt(view: View, conf: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]) -> Adapted:
-    """The hook ``agent_adapt``: completes the upstreams, and resolves the names of servers."""
-    completed = resolver.contents(dict(_completed(view, conf, files, previous)))
+def adapt(
+    view: View, configuration: Configuration | None, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+) -> Adapted:
+    """The hook ``agent_adapt``: completes the upstreams, and resolves the names of servers.
+
+    ``configuration`` has ``files`` in it. Without it, no upstream is completed.
+    """
+    texts = dict(_completed(view, configuration, files, previous)) if configuration else {}
+    completed = resolver.contents(texts)
     adapted = names.adapt(
         {**files, **completed},
         previous,
@@ -51,16 +57,10 @@ def adapt(view: View, conf: str, files: Mapping[str, bytes], previous: Mapping[s
 
 
 def _completed(
-    view: View, conf: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+    view: View, configuration: Configuration, files: Mapping[str, bytes], previous: Mapping[str, bytes]
 ) -> Iterator[tuple[str, str]]:
-    real = real_paths()
+    real = configuration.real_on_host
     dests = {real(dest): dest for dest, each in files.items() if each.startswith(resolver.HEADER)}
-    if not dests:
-        return
-    try:
-        configuration = Configuration(conf, files)
-    except CheckError:  # the check reports it
-        return
     directives = list(configuration.directives())
     for context in fields.FOLDERS:
         inside = [each for each in directives if each.context == context]

@@ -14,7 +14,7 @@ from etcd_agent import CheckError, Target, View
 from ..common import comparison, registered, upstreams
 from . import fields, whole_files
 from .blocks import NO_SERVER
-from .configuration import Configuration, Directive, real_paths
+from .configuration import Configuration, Directive
 from .instance_health import LEFT_OUT
 from .references import PASSES, host_of
 from .server_requests import ServerRequests
@@ -26,10 +26,10 @@ _NAME_COMMENT = re.compile(r" # (\S+:\d+)(?: does not resolve)?$", re.MULTILINE)
 def targets_in(view: View, conf: str, files: Mapping[str, bytes]) -> Iterator[Target]:
     """Yield a target for each upstream with a line in ``files``. Those for UDP accept no connections."""
     try:
-        directives = list(_configuration(view, conf, files).directives())
+        configuration = _configuration(view, conf, files)
     except CheckError:  # The check reports it.
         return
-    own = set(map(real_paths(), files))
+    directives, own = list(configuration.directives()), set(map(configuration.real_on_host, files))
     bodies: dict[Directive, list[Directive]] = defaultdict(list)
     for directive in directives:
         if directive.blocks and directive.arguments:

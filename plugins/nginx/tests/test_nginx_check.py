@@ -152,3 +152,12 @@ def test_the_program_of_another_user_is_not_run_unasked(home):
     os.chown(home, USER, USER)
     with master(home, *AS_USER, binary), pytest.raises(CheckError, match="--set binary="):
         proposed_settings(home)
+
+
+def test_a_file_that_is_checked_in_place_counts_as_read_and_its_errors_are_found(home, check):
+    (home / "site").write_text(f"include '{home}/inner';")
+    (home / "inner").write_text("gzip on;")
+    assert check({"inner": "gzip on;"}, prefix=str(home)) == ""
+    (home / "inner").write_text("nonsense;")
+    assert f"in {home}/inner:1" in check({"inner": "nonsense;"}, prefix=str(home))
+    assert check({"inner": "gzip on;"}, prefix=str(home)) == ""

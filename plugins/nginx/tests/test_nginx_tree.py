@@ -128,3 +128,24 @@ def test_a_long_chain_of_includes_is_refused_in_one_line(tmp_path: Path) -> None
     assert len(read(f"{tmp_path}/550.conf").files) == 50
     with pytest.raises(CheckError, match="is included through more than 100 other files"):
         read(f"{tmp_path}/0.conf")
+
+
+def test_only_changed_files_and_those_that_include_them_are_copied(tmp_path: Path) -> None:
+    etc = tmp_path / "etc"
+    files = {
+        "nginx.conf": "include sites/*;",
+        "sites/changed": f"include {etc}/lists/changed;",
+        "sites/same": f"include {etc}/lists/same;",
+        "sites/new": f"include {etc}/lists/n*;",
+        "sites/gone": f"include {etc}/lists/g*;",
+        "sites/log": f"access_log {tmp_path}/log;",
+        "sites/w[1]": "wildcard;",
+        "lists/changed": "old;",
+        "lists/same": "same;",
+        "lists/gone": "gone;",
+    }
+    staged = {"lists/changed": "changed;", "lists/same": "same;", "lists/new": "new;"}
+    tree = copy(tmp_path, files, staged, ("lists/gone",))
+    in_place = set(tree.configuration.files) - set(tree.originals.values())
+    assert in_place == {f"{etc}/sites/same", f"{etc}/lists/same"}
+    assert flat(tree).startswith("changed; access_log ") and flat(tree).endswith("; new; same; wildcard;")
