@@ -13,7 +13,8 @@ An agent follows a server; both are new and on the same disk. Rows:
                              reload, and from a change of one key, and of all, until the next reload
     sealed                   a change of one of 1,000 sealed values beside plain values, in one file and in a
                              file each: the median time until the reload, and the agent's CPU time
-    files                    from the put of one of 200 and of 2,000 whole files of 4 KiB until the reload
+    files                    from the put of one of 200 and of 2,000 whole files of 4 KiB until the reload,
+                             and the CPU time of that change
     upstreams                CPU time of `adopt nginx` with 1,000 sites, and of a change among 100 and 1,000
     nginx                    from the start of a put until nginx has new workers, with probe, check and reload
     probes                   what the probe adds to a change of nginx and of a DSN, and to an idle agent
@@ -410,11 +411,12 @@ def heartbeat(program: Path, confd: str | None, server: Server, heartbeats: int)
 def whole_files(program: Path, folder: Path, server: Server, changes: int) -> Iterator[Line]:
     """A change of one file among many, and among a tenth as many."""
     for kind in ("command", "nginx") if os.path.exists(agent_probes.NGINX) else ("command",):
-        times_s = []
+        found = []
         for count in (WHOLE_FILES // 10, WHOLE_FILES):
             agent = Agent(program, folder / f"{kind}-{count}", server, 0, (0.0, 0.0))
-            times_s.append(agent_files.median_change_s(agent, count, changes, with_nginx=kind == "nginx"))
-        (few_s, many_s), wanted = times_s, f"≤ {WHOLE_FILE_LIMIT_S:g} s"
+            found.append(agent_files.measure(agent, count, changes, with_nginx=kind == "nginx"))
+        (few_s, few_cpu_s), (many_s, many_cpu_s) = found
+        wanted, growth = f"≤ {WHOLE_FILE_LIMIT_S:g} s", many_cpu_s / few_cpu_s
         yield Line(
             "files",
             f"{kind}: 1 of {WHOLE_FILES} files",
@@ -425,6 +427,8 @@ def whole_files(program: Path, folder: Path, server: Server, changes: int) -> It
         yield Line(
             "files", f"{kind}: beside a tenth", f"{many_s / few_s:.1f} times", "≤ 10", many_s <= 10 * few_s
         )
+        costs = f"{kind}: CPU, {_ms(few_cpu_s)} to {_ms(many_cpu_s)}"
+        yield Line("files", costs, f"{growth:.1f} times", f"≤ {MOST_GROWTH:g} times", growth <= MOST_GROWTH)
 
 
 def upstreams(program: Path, folder: Path, server: Server, changes: int) -> Iterator[Line]:

@@ -1,4 +1,4 @@
-"""The time from the put of one of many whole files until a reload, or until nginx serves it."""
+"""A change of one of many whole files: its CPU time, and the time until a reload or until nginx serves it."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from benchmarks.agent_peer import family_cpu_s
 from benchmarks.agent_probes import NGINX
 from benchmarks.servers import free_ports
 from etcd_client import ops
@@ -47,7 +48,14 @@ _POLL_S = 0.01
 _LIMIT_S = 60.0
 
 
-def median_change_s(agent: Agent, count: int, changes: int, *, with_nginx: bool) -> float:
+class Figures(NamedTuple):
+    """The medians of the changes. The CPU time is that of the agent and its helper processes."""
+
+    change_s: float
+    cpu_s: float
+
+
+def measure(agent: Agent, count: int, changes: int, *, with_nginx: bool) -> Figures:
     """Run the agent, which has no resource yet, with ``count`` files, and change one file at a time.
 
     With nginx, the time of two runs of ``nginx -t`` is taken off, for its check and its reload.
@@ -66,13 +74,14 @@ def median_change_s(agent: Agent, count: int, changes: int, *, with_nginx: bool)
     puts = [ops.put(f"/bench/{folder.name}/{name}", content) for name, content in files.items()]
     for start in range(0, count, 100):
         agent.client.txn(success=puts[start : start + 100])
-    times_s = []
+    times_s, used_s = [], []
     with _nginx(agent) if with_nginx else contextlib.nullcontext(0.0) as own_s, agent:
         agent.wait(
             lambda: (folder / "state/resources/files/manifest.json").exists(), "there is no first pass"
         )
+        time.sleep(_PAUSE_S)
         for version in range(1, changes + 1):
-            time.sleep(_PAUSE_S)  # The pass before has tidied up.
+            before_s = family_cpu_s(agent.pid)
             revision = agent.client.put(f"/bench/{folder.name}/0/0.conf", site(0, version)).revision
             begun_s = time.monotonic()
             agent.wait(
@@ -81,7 +90,9 @@ def median_change_s(agent: Agent, count: int, changes: int, *, with_nginx: bool)
             )
             times_s.append(time.monotonic() - begun_s - own_s)
             agent.wait(partial(_is_applied, agent, revision), "the change is not applied")
-    return statistics.median(times_s)
+            time.sleep(_PAUSE_S)  # The pass tidies up.
+            used_s.append(family_cpu_s(agent.pid) - before_s)
+    return Figures(statistics.median(times_s), statistics.median(used_s))
 
 
 def _serves(port: int, version: int) -> bool:

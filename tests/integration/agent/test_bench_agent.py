@@ -85,4 +85,4 @@ def test_the_cost_of_whole_files(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("benchmarks.agent.WHOLE_FILES", 20)
     with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
         lines = list(whole_files(PROGRAMS / "etcd-py-agent", tmp_path, server, 1))
-    assert [line.value.split()[1] for line in lines] == ["s", "times"] * 2
+    assert [line.value.split()[1] for line in lines] == ["s", "times", "times"] * 2
