@@ -12,7 +12,7 @@ import os
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 
-from etcd_agent.disk.files import FileSystem, temporary_path
+from etcd_agent.disk.files import FileSystem, private, temporary_path
 from etcd_agent.errors import FilesError, GuardError
 
 _INDEX = "index.json"
@@ -41,8 +41,7 @@ class Backup:
         files = FileSystem()
         files.remove_directory(self.folder)
         files.make_directory(self.folder)
-        for path in (*self.service_files, *self.settings_files, *also):
-            self._keep(path, _content(path))
+        self._keep({path: _content(path) for path in (*self.service_files, *self.settings_files, *also)})
         self._write_index()
 
     def save_links(self, paths: Iterable[str]) -> None:
@@ -71,15 +70,18 @@ class Backup:
         edited = {
             path: digest for path, digest in before.service_files.items() if _has_digest(starts[path], digest)
         }
-        for path in edited:
-            self._keep(path, _content(before._copy(path)))
+        self._keep({path: _content(before._copy(path)) for path in edited})
         replace(self, service_files={**edited, **self.service_files}, is_complete=True)._write_index()
         before.remove()
 
-    def _keep(self, path: str, content: bytes | None) -> None:
-        if content is not None:
-            FileSystem().make_directory(os.path.dirname(self._copy(path)))
-            FileSystem().write_private(self._copy(path), content)
+    def _keep(self, contents: Mapping[str, bytes | None]) -> None:
+        """Write the copies of those files that exist. They share the waits for the disk."""
+        files = FileSystem()
+        copies = {self._copy(path): private(each) for path, each in contents.items() if each is not None}
+        for folder in sorted(set(map(os.path.dirname, copies))):
+            files.make_directory(folder)
+        files.prepare(copies)
+        files.sync_above([files.commit(path, state) for path, state in copies.items()])
 
     def _write_index(self) -> None:
         FileSystem().write_private(f"{self.folder}/{_INDEX}", json.dumps(asdict(self), indent=1).encode())

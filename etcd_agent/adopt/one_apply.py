@@ -8,18 +8,19 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.apply.preview import Change, Preview, preview_of
 from etcd_agent.daemon.passes import builtin_plugins, make_applier
-from etcd_agent.errors import ReloadError
+from etcd_agent.errors import ReloadError, RenderError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.hooks.specs import Adapted, hookimpl
 from etcd_agent.model.results import HELD, NO_KEYS, ROLLED_BACK, PassOutcome, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource, Rollout, Template
+from etcd_agent.render.renderer import Renderer
 
 
 class _OwnFiles:
@@ -72,6 +73,9 @@ def one_apply(
         rollout=Rollout(),
         rollback=replace(resource.rollback, enabled=True, reload=True),
     )
+    # Compiled before the processes for rendering are forked, so that they need not repeat it.
+    with suppress(RenderError):  # The apply reports it.
+        Renderer(config.template_dir).check(resource)
     with tempfile.TemporaryDirectory(prefix="etcd-py-agent-adopt-") as folder:
         config = replace(
             config, state_dir=folder, runtime_dir=folder, resources=(resource,), noop=False, sync_only=False

@@ -62,6 +62,11 @@ def temporary_path(path: str) -> str:
     return f"{directory}{slash}.{name}{_TEMPORARY_SUFFIX}"
 
 
+def private(content: bytes) -> FileState:
+    """Return a state file of the agent with this content: mode 0600, the agent's owner."""
+    return FileState(content, 0o600, os.geteuid(), os.getegid())
+
+
 def _is_directory(place: paths.Place) -> bool:
     """Whether a directory is at the place; a symbolic link does not count."""
     try:
@@ -404,8 +409,8 @@ class FileSystem:
         os.fsync(descriptor)
 
     def write_private(self, path: str, content: bytes) -> None:
-        """As ``write``, for a state file of the agent: mode 0600, the agent's owner."""
-        self.write(path, FileState(content, 0o600, os.geteuid(), os.getegid()))
+        """As ``write``, for a state file of the agent."""
+        self.write(path, private(content))
 
     def remove(self, path: str) -> None:
         """Remove a file, or the link at its path; ``sync_above`` makes that durable. It may be missing."""

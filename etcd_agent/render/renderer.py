@@ -17,6 +17,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cache, lru_cache, partial
 from itertools import zip_longest
+from types import CodeType
 from typing import Any
 
 import jinja2
@@ -138,7 +139,6 @@ class Renderer:
         loaders = [_PluginLoader(plugin_templates)] if sources is None else []
         self._loader = jinja2.ChoiceLoader([*loaders, own])
         self._own_names = own.list_templates if sources is None else sources.keys
-        self._references = lru_cache(_MOST_PARSED)(_references)
         self._environment = TemplateSandbox(
             loader=self._loader,
             undefined=jinja2.StrictUndefined,
@@ -149,7 +149,7 @@ class Renderer:
             finalize=checked,
             extensions=["jinja2.ext.loopcontrols"],
         )
-        self._compiled = cache(TemplateSandbox.from_string)  # the texts are those of the configuration
+        self._compiled = cache(self._from_text)  # the texts are those of the configuration
         self._delimited: dict[tuple[str, ...], TemplateSandbox] = {(): self._environment}
         self._environment.globals.update(FUNCTIONS)
         self._environment.filters.update(FILTERS)
@@ -162,6 +162,12 @@ class Renderer:
             options: dict[str, Any] = dict(zip(names, delimiters, strict=True))
             found = self._delimited[delimiters] = self._environment.overlay(**options)
         return found
+
+    def _from_text(self, delimiters: tuple[str, ...], text: str) -> jinja2.Template:
+        environment = self._environment_of(delimiters)
+        code = _code_of(delimiters, text)
+        template_class: type[jinja2.Template] = environment.template_class
+        return template_class.from_code(environment, code, environment.make_globals(None))
 
     def check(self, resource: Resource) -> None:
         """Parse the resource's templates. RenderError names the file and line of the first error."""
@@ -185,21 +191,21 @@ class Renderer:
         of them.
         """
         environment = self._environment_of(template.delimiters)
-        contents = template.contents
+        contents, references = template.contents, partial(_references, template.delimiters)
         wanted: list[str | None]
-        wanted = [template.src] if contents is None else list(self._references(environment, contents, None))
+        wanted = [template.src] if contents is None else list(references(contents, None))
         while wanted:
             name = wanted.pop()
             if name is None:
                 for each in self._own_names():
                     with suppress(OSError, jinja2.TemplateError):  # it need not be a template
                         found[each] = self._loader.get_source(environment, each)[0]
-                        others = self._references(environment, found[each], each)
+                        others = references(found[each], each)
                         wanted += (other for other in others if other is not None and other not in found)
             elif name not in found:
                 with suppress(jinja2.TemplateNotFound):  # `ignore missing`, or one of a list
                     found[name] = self._loader.get_source(environment, name)[0]
-                    wanted += self._references(environment, found[name], name)
+                    wanted += references(found[name], name)
 
     def mistakes(self, resource: Resource, functions: Mapping[str, Function]) -> list[str]:
         """Errors in the templates that do not depend on the keys. The templates have passed ``check``."""
@@ -324,7 +330,7 @@ class Renderer:
         return RenderedFile(dest, content, template.mode, *owner, template.sensitive, index, tuple(warnings))
 
     def _destination(self, template: Template, variables: Mapping[str, Any]) -> str:
-        pattern = self._run(template.dest, lambda: self._compiled(self._environment, template.dest))
+        pattern = self._run(template.dest, lambda: self._compiled((), template.dest))
         dest: str = self._run(template.dest, lambda: pattern.render(variables))
         _encoded(template.dest, dest, "surrogateescape")  # a key, and so a file name, may contain any byte
         name = posixpath.basename(dest)
@@ -349,7 +355,7 @@ class Renderer:
             lambda: (
                 environment.get_template(template.src)
                 if contents is None
-                else self._compiled(environment, contents)
+                else self._compiled(template.delimiters, contents)
             ),
         )
         return loaded
@@ -396,9 +402,21 @@ def with_secret(file: RenderedFile) -> RenderedFile:
     return replace(file, sensitive=True, has_secret=True)
 
 
-def _references(environment: TemplateSandbox, text: str, name: str | None) -> tuple[str | None, ...]:
+@cache
+def _parser(delimiters: tuple[str, ...]) -> TemplateSandbox:
+    """Return an environment for texts alone. All renderers read them alike, so they share the results."""
+    return Renderer("", sources={})._environment_of(delimiters)
+
+
+@lru_cache(_MOST_PARSED)
+def _code_of(delimiters: tuple[str, ...], text: str) -> CodeType:
+    return _parser(delimiters).compile(text)
+
+
+@lru_cache(_MOST_PARSED)
+def _references(delimiters: tuple[str, ...], text: str, name: str | None) -> tuple[str | None, ...]:
     """The templates that a text includes, imports or extends; None for a computed name."""
-    return tuple(meta.find_referenced_templates(environment.parse(text, name)))
+    return tuple(meta.find_referenced_templates(_parser(delimiters).parse(text, name)))
 
 
 def _refuse_addresses(src: str, text: str, view: View) -> None:

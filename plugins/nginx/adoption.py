@@ -326,7 +326,7 @@ class _Proposal:
             each.name == "include" and list(map(self._configuration.path, each.arguments)) == [included]
             for each in upstream.body
         )
-        is_resumed = has_include and os.path.realpath(upstream.dest) not in self._generated
+        is_resumed = has_include and self._configuration.real_on_host(upstream.dest) not in self._generated
         if not is_resumed and (has_include or len(own) < len(upstream.servers)):
             if any(template.dest == upstream.dest for template in self._view.resource.templates):
                 self._note_follower(upstream.key)
@@ -356,7 +356,7 @@ class _Proposal:
             raise CannotMoveError("a key needs a name of letters, digits, '_', '.' and '-'")
         if not upstream.servers:
             raise CannotMoveError("it has no server line")
-        if os.path.realpath(upstream.dest) in self._configuration.files:
+        if self._configuration.real_on_host(upstream.dest) in self._configuration.files:
             raise CannotMoveError(f"{upstream.dest} is included elsewhere")
         for server in upstream.servers:
             if server.file.real in self._generated:

@@ -92,10 +92,11 @@ class Prober:
                 )
             # An edit may be what keeps the service working.
             is_edited = edited is not None and edited.get(target.name) != target.addresses
-            is_same = (before.digest == target.digest or is_no_mistake) and not is_edited
+            digest = target.digest
+            is_same = (before.digest == digest or is_no_mistake) and not is_edited
             keeps_probe = is_same and bool(target.addresses) == bool(before.target.addresses)
             new[target.name] = replace(
-                before if keeps_probe else before.with_probe(None), target=target, digest=target.digest
+                before if keeps_probe else before.with_probe(None), target=target, digest=digest
             )
             # A canary returns to a held part's last good keys even if those fail too.
             if not is_same and target.name not in self.resource.held_parts:

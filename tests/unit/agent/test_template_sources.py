@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import shutil
+from unittest import mock
 
 import pytest
 
 from etcd_agent.errors import RenderError
+from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.render.renderer import Renderer
+from etcd_agent.render.sandbox import TemplateSandbox
 from tests.unit.agent.support import snapshot, write_tree
 
 FILES = {
@@ -47,3 +50,22 @@ def test_a_missing_or_broken_template_is_an_error(tmp_path, src, reason):
     write_tree(tmp_path, {**FILES, "includes": '{% include "unused" %}'})
     with pytest.raises(RenderError, match=reason):
         Renderer(str(tmp_path)).sources(resource(src))
+
+
+def test_renderers_compile_the_same_text_once_for_each_pair_of_delimiters() -> None:
+    text = "{{ host }} [[ host ]] is compiled once"
+    templates = (
+        Template("a", "/a", contents=text),
+        Template("b", "/b", contents=text, delimiters=("[[", "]]")),
+    )
+    own = Resource("app", "app.toml", "", ("/",), templates)
+    with mock.patch.object(
+        TemplateSandbox, "compile", autospec=True, side_effect=TemplateSandbox.compile
+    ) as compiled:
+        for host in ("one", "two"):
+            files = Renderer("/nowhere", host_id=host).render(own, Snapshot(1, 1, {}))
+            assert [file.content.decode().partition(" is")[0] for file in files] == [
+                f"{host} [[ host ]]",
+                f"{{{{ host }}}} {host}",
+            ]
+    assert compiled.call_count == 2
