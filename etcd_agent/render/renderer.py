@@ -17,6 +17,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cache, lru_cache, partial
 from itertools import zip_longest
+from types import CodeType
 from typing import Any
 
 import jinja2
@@ -138,7 +139,6 @@ class Renderer:
         loaders = [_PluginLoader(plugin_templates)] if sources is None else []
         self._loader = jinja2.ChoiceLoader([*loaders, own])
         self._own_names = own.list_templates if sources is None else sources.keys
-        self._references = lru_cache(_MOST_PARSED)(_references)
         self._environment = TemplateSandbox(
             loader=self._loader,
             undefined=jinja2.StrictUndefined,
@@ -149,19 +149,25 @@ class Renderer:
             finalize=checked,
             extensions=["jinja2.ext.loopcontrols"],
         )
-        self._compiled = cache(TemplateSandbox.from_string)  # the texts are those of the configuration
+        self._compiled = cache(self._from_text)  # the texts are those of the configuration
         self._delimited: dict[tuple[str, ...], TemplateSandbox] = {(): self._environment}
         self._environment.globals.update(FUNCTIONS)
         self._environment.filters.update(FILTERS)
 
-    def _environment_of(self, template: Template) -> TemplateSandbox:
-        """The shared environment, or a copy with the template's own delimiters."""
-        found = self._delimited.get(template.delimiters)
+    def _environment_of(self, delimiters: tuple[str, ...]) -> TemplateSandbox:
+        """The shared environment, or a copy with a template's own delimiters."""
+        found = self._delimited.get(delimiters)
         if found is None:
-            names = _DELIMITERS[: len(template.delimiters)]
-            options: dict[str, Any] = dict(zip(names, template.delimiters, strict=True))
-            found = self._delimited[template.delimiters] = self._environment.overlay(**options)
+            names = _DELIMITERS[: len(delimiters)]
+            options: dict[str, Any] = dict(zip(names, delimiters, strict=True))
+            found = self._delimited[delimiters] = self._environment.overlay(**options)
         return found
+
+    def _from_text(self, delimiters: tuple[str, ...], text: str) -> jinja2.Template:
+        environment = self._environment_of(delimiters)
+        code = _code_of(delimiters, text)
+        template_class: type[jinja2.Template] = environment.template_class
+        return template_class.from_code(environment, code, environment.make_globals(None))
 
     def check(self, resource: Resource) -> None:
         """Parse the resource's templates. RenderError names the file and line of the first error."""
@@ -184,22 +190,22 @@ class Renderer:
         If it computes the name of one, all files in the template directory are added, since it could be any
         of them.
         """
-        environment = self._environment_of(template)
-        contents = template.contents
+        environment = self._environment_of(template.delimiters)
+        contents, references = template.contents, partial(_references, template.delimiters)
         wanted: list[str | None]
-        wanted = [template.src] if contents is None else list(self._references(environment, contents, None))
+        wanted = [template.src] if contents is None else list(references(contents, None))
         while wanted:
             name = wanted.pop()
             if name is None:
                 for each in self._own_names():
                     with suppress(OSError, jinja2.TemplateError):  # it need not be a template
                         found[each] = self._loader.get_source(environment, each)[0]
-                        others = self._references(environment, found[each], each)
+                        others = references(found[each], each)
                         wanted += (other for other in others if other is not None and other not in found)
             elif name not in found:
                 with suppress(jinja2.TemplateNotFound):  # `ignore missing`, or one of a list
                     found[name] = self._loader.get_source(environment, name)[0]
-                    wanted += self._references(environment, found[name], name)
+                    wanted += references(found[name], name)
 
     def mistakes(self, resource: Resource, functions: Mapping[str, Function]) -> list[str]:
         """Errors in the templates that do not depend on the keys. The templates have passed ``check``."""
@@ -208,7 +214,7 @@ class Renderer:
         return [
             mistake
             for template in _rendering(resource)
-            for mistake in mistakes(self._environment_of(template), template, names, view)
+            for mistake in mistakes(self._environment_of(template.delimiters), template, names, view)
         ]
 
     def render(
@@ -234,13 +240,16 @@ class Renderer:
             return [_copied(index, template, offer, view) for index, (template, offer) in pairs]
         context = self._context(view, functions)
         rendered, may_keep_secret = [], False
+        reload = cache(self._reload)  # Many templates can include the same files.
         for index, (template, offer) in enumerate(zip_longest(resource.templates, offers)):
             with reads.recorded() as loading:
                 compiled = self._load(template)
             basis = Basis(frozenset(loading.templates), owner_ids(template), frozenset(functions))
             known: frozenset[ItemName] = frozenset()
-            if offer is not None and self._still_holds(template, offer.basis, basis):
-                basis, known = offer
+            if offer is not None:
+                included = reload(template.delimiters, offer.basis.templates)
+                if offer.basis == basis._replace(templates=basis.templates | included):
+                    basis, known = offer
             names, outputs, loaded = _item_names(template, view, known), {}, set(basis.templates)
             for name in (name for name in names if name not in known):
                 with reads.recorded() as read:
@@ -256,7 +265,7 @@ class Renderer:
                 if read.has_secret or (may_keep_secret and read.is_volatile):
                     file = with_secret(file)
                 subtrees = None if read.is_volatile else tuple(read.subtrees)
-                outputs[name] = Output(file, subtrees, tuple(read.searches))
+                outputs[name] = Output(file, subtrees, tuple(read.searches), read.has_plugin)
                 loaded |= read.templates
             rendered.append(Rendered(basis._replace(templates=frozenset(loaded)), names, outputs))
         return rendered
@@ -278,24 +287,20 @@ class Renderer:
         cause = f"the key {key} is not as expected" if key else "it cannot be rendered from these keys"
         return RenderError(Message(text, f"{place}: {cause}; {SEE_THE_LOG}"))
 
-    def _still_holds(self, template: Template, earlier: Basis, now: Basis) -> bool:
-        """Whether the basis of an earlier rendering is unchanged.
-
-        ``now`` has only the template's own file; the files that it has included are loaded here.
-        """
+    def _reload(
+        self, delimiters: tuple[str, ...], earlier: frozenset[reads.LoadedTemplate]
+    ) -> set[reads.LoadedTemplate]:
+        """Load the template files of an earlier rendering again, and return them as they are now."""
         with reads.recorded() as loading:
-            for name, _ in earlier.templates:
+            for name, _ in earlier:
                 with suppress(OSError, jinja2.TemplateError):  # rendering reports it
-                    self._environment_of(template).get_template(name)
-        return earlier == now._replace(templates=now.templates | loading.templates)
+                    self._environment_of(delimiters).get_template(name)
+        return loading.templates
 
     def _context(self, view: View, functions: Mapping[str, Function]) -> dict[str, Any]:
-        def bound(function: Function) -> Function:
-            return reads.volatile(lambda *arguments, **named: function(view, *arguments, **named))
-
         return {
             **functions_of(view),
-            **{name: bound(function) for name, function in functions.items()},
+            **{name: reads.of_plugin(function, view) for name, function in functions.items()},
             "revision": view.revision,
             "host": self._host_id,
         }
@@ -325,7 +330,7 @@ class Renderer:
         return RenderedFile(dest, content, template.mode, *owner, template.sensitive, index, tuple(warnings))
 
     def _destination(self, template: Template, variables: Mapping[str, Any]) -> str:
-        pattern = self._run(template.dest, lambda: self._compiled(self._environment, template.dest))
+        pattern = self._run(template.dest, lambda: self._compiled((), template.dest))
         dest: str = self._run(template.dest, lambda: pattern.render(variables))
         _encoded(template.dest, dest, "surrogateescape")  # a key, and so a file name, may contain any byte
         name = posixpath.basename(dest)
@@ -344,13 +349,13 @@ class Renderer:
 
     def _load(self, template: Template) -> jinja2.Template:
         contents = template.contents
-        environment = self._environment_of(template)
+        environment = self._environment_of(template.delimiters)
         loaded: jinja2.Template = self._run(
             template.src,
             lambda: (
                 environment.get_template(template.src)
                 if contents is None
-                else self._compiled(environment, contents)
+                else self._compiled(template.delimiters, contents)
             ),
         )
         return loaded
@@ -397,9 +402,21 @@ def with_secret(file: RenderedFile) -> RenderedFile:
     return replace(file, sensitive=True, has_secret=True)
 
 
-def _references(environment: TemplateSandbox, text: str, name: str | None) -> tuple[str | None, ...]:
+@cache
+def _parser(delimiters: tuple[str, ...]) -> TemplateSandbox:
+    """Return an environment for texts alone. All renderers read them alike, so they share the results."""
+    return Renderer("", sources={})._environment_of(delimiters)
+
+
+@lru_cache(_MOST_PARSED)
+def _code_of(delimiters: tuple[str, ...], text: str) -> CodeType:
+    return _parser(delimiters).compile(text)
+
+
+@lru_cache(_MOST_PARSED)
+def _references(delimiters: tuple[str, ...], text: str, name: str | None) -> tuple[str | None, ...]:
     """The templates that a text includes, imports or extends; None for a computed name."""
-    return tuple(meta.find_referenced_templates(environment.parse(text, name)))
+    return tuple(meta.find_referenced_templates(_parser(delimiters).parse(text, name)))
 
 
 def _refuse_addresses(src: str, text: str, view: View) -> None:
