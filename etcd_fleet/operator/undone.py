@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from itertools import chain
 from shlex import quote
 from typing import TYPE_CHECKING
@@ -121,8 +122,17 @@ def held_warnings(
     program: str = "etcd-pyctl",
     told: str = "",
 ) -> Iterator[str]:
-    """Yield a line for each held write that stays behind in the parts of these keys, and is not ``told``."""
+    """Yield a line for each held write that stays behind in the parts of these keys, and is not ``told``.
+
+    The writes that a group has rolled back together share one line.
+    """
+    lines: dict[object, tuple[str, Problem]] = {}
     for group, problem in held_beside(client, prefix, report_prefix, user, keys, revision):
+        part = problem.part
+        line = (group, problem.place, part.cause) if group and part.is_among_others else len(lines)
+        earlier = lines[line][1].part.changes if line in lines else ()
+        lines[line] = group, replace(problem, part=replace(part, changes=(*earlier, *part.changes)))
+    for group, problem in lines.values():
         if not set(problem.part.keys) <= set(keys) and f"({problem.part.writes_text})" not in told:
             yield problem.warning(group, program)
 
