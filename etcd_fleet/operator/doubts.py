@@ -13,7 +13,7 @@ from etcd_fleet.operator.problems import reported_problems
 from etcd_fleet.operator.reach import without_other_holds
 from etcd_fleet.operator.status import Reports, all_held, has_stable_bundle, rollouts_of
 from etcd_fleet.operator.stored_keys import StoredKeys
-from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, State
+from etcd_fleet.protocol.codes import ApplyKind, HostState, Reason, RolloutPhase, State
 from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part
 from etcd_fleet.protocol.policy import Rollout
@@ -128,6 +128,8 @@ def _has_passed(group: Group, rollout: Progress, stored: StoredKeys, own: OwnKey
     for member, status in statuses.items():
         running = status.running or 0
         lacking = [write for write in stored.awaited_by(state, member) if not write.stable]
+        if status.error and status.request != ApplyKind.CHANGE:  # It lacks urgent keys, or the stable bundle.
+            return False
         if is_of_others:
             lacking = [
                 each

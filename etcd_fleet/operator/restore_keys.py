@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from shlex import quote
 from typing import NamedTuple
@@ -47,14 +48,15 @@ def plan_restore(client: Client, group: Group, targets: UndoTargets) -> list[Key
 def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> list[KeyChange]:
     """Return the writes that take back a resource's rollouts after ``to``. Raises KeysNotRestored.
 
-    A key with a later write keeps that value if the write waits for the next rollout, or if newer writes
-    keep replacing the candidate. Any other later write is a reason to refuse.
+    A key with a later write keeps that value if the write waits for the next rollout, or if several of the
+    undone writes are to it, as those of a program. Any other later write is a reason to refuse.
     """
     state = group.resources[resource]
     undone = writes_after(state, resource, to)
     changes, overwritten = way_back(client, group, resource, undone)
     waiting = {key for write in state.log.free if write not in undone for key in write.keys}
-    if (refused := [key for key in overwritten if key not in waiting]) and not state.log.replacements:
+    counts = Counter(key for write in undone for key in write.keys)
+    if refused := [key for key in overwritten if key not in waiting and counts[key] == 1]:
         names = ", ".join(refused[:MOST_NAMES])
         raise KeysNotRestored(
             f"{names}: written after the rollout. The hosts go back, but no key was put back"

@@ -124,6 +124,8 @@ class Progress:
     """The most living hosts that it has concerned at once. It is blocked with fewer than half of them."""
     stage_hosts: int = 0
     """How many hosts lived when the stage began. Those that join later do not widen it."""
+    readers: tuple[str, ...] = ()
+    """Some hosts that had the resource when it began. One that lives without it shows its removal."""
     known_hosts: int = 0
     """The most hosts that have had the resource since the rollout before. While some miss, pauses hold."""
 

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import math
 
-from etcd_fleet.protocol.holds import newest_by_part
+from etcd_fleet.protocol.parts import keys_by_part
 from tests.properties.fleet_parts import PARTS, Parts
 from tests.properties.fleet_programs import Programs
 from tests.properties.fleet_world import World
 
 
-def release_written_parts(held, written, patterns):
+def release_written_parts(before, holds, written, patterns):
     """A bug to plant, the rule of 0.6.0: any later write to a part counts as a correction."""
-    newest = newest_by_part(written, patterns)
-    return tuple(part for part in held if newest.get(part.name, 0) <= part.revision)
+    parts = keys_by_part(written, patterns)
+    return tuple(part for part in holds if part.name not in parts)
 
 
 def write(world):

@@ -1,28 +1,33 @@
 """Makes a resource's log from the records that releases up to 0.7.0 have stored instead.
 
-Those name the last good keys of each subtree by a hash of their revisions, and keep the holds in a record of
-their own. The coordinator deletes them when the last old agent is gone.
+Those name the keys of a subtree by a hash of their revisions, and a member's templates by the root
+``@MEMBER``. The log ends where the records end, and ``KeyReader`` then adds the later writes as usual.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from itertools import groupby
+from itertools import pairwise
 from urllib.parse import unquote
 
 from etcd_agent.rollout.coordinator.reader import Readers
 from etcd_client import Client
 from etcd_fleet.protocol.codec import load
-from etcd_fleet.protocol.codes import Reason
-from etcd_fleet.protocol.entries import Entries, differing_keys, revisions_of
+from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, newest_put, revisions_of
 from etcd_fleet.protocol.group_log import Base, GroupLog, Write, as_change
-from etcd_fleet.protocol.holds import Patterns
+from etcd_fleet.protocol.holds import Holds, keys_of, without_keys
 from etcd_fleet.protocol.parts import SINGLE_PART
-from etcd_fleet.protocol.records import TEMPLATES, Change, HeldPart
-from etcd_fleet.protocol.subtrees import by_root, subtree_of
-from etcd_fleet.state.group import Group, ResourceState
+from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import PROTOCOL, TEMPLATES, Change, HeldPart
+from etcd_fleet.protocol.subtrees import by_root, root_of, subtree_of, with_roots_of, within
+from etcd_fleet.protocol.template_names import shaping_name
+from etcd_fleet.state.group import Group
 from etcd_fleet.state.values import ValueStore, read_subtrees
+
+_GONE = 1
+"""Stands for a revision that a compaction has removed. No put has it, so hosts keep their files."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,124 +41,215 @@ class _Version:
 
 
 @dataclass(frozen=True, slots=True)
-class _LastGood:
+class _Record:
+    """The fields that matter in the earlier records, by the folder of their keys."""
+
+    # good/
     version: _Version = _Version()
     rollout: int = 0
     before: _Version = _Version()
     older: tuple[_Version, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class _Held:
-    parts: tuple[HeldPart, ...] = ()
-    going_along: tuple[HeldPart, ...] = ()
+    # held/
+    parts: Holds = ()
+    going_along: Holds = ()
+    # state/
+    targets: Mapping[str, _Version] = field(default_factory=dict)
+    blamed: Holds = ()
+    # exposed/
+    template: str = ""
 
 
 def is_due(group: Group, resource: str) -> bool:
-    """Whether an earlier release has coordinated the resource since the log was written, if there is one."""
-    keys, paths = group.resources[resource].earlier_records, group.paths
-    written = map(group.revision_of, (*keys, paths.progress(resource)))
-    return bool(keys) and max(written) > group.revision_of(paths.log(resource))
+    """Whether an earlier release has coordinated the resource, and the log lacks what it has decided.
+
+    After the upgrade that takes a new last good state, which an old agent that leads for a moment never has.
+    """
+    state, paths = group.resources[resource], group.paths
+    if not state.log.revision:  # Keys of the v2 API get no log.
+        is_v2 = any(status.is_v2 for status in state.statuses.values())
+        return bool(state.earlier_records or state.progress.number) and not is_v2
+    keys = [*state.earlier_records, paths.progress(resource)]
+    if group.protocol >= PROTOCOL:
+        good = (key for key in keys if key.startswith(paths.folder("good")))
+        keys = [key for key in good if not _is_of_templates(_subtree_id(key))]
+    return max(map(group.revision_of, keys), default=0) > group.revision_of(paths.log(resource))
 
 
-def log_from(
-    client: Client, values: ValueStore, state: ResourceState, readers: Readers, patterns: Patterns
-) -> tuple[GroupLog, dict[str, Base]]:
-    """Return the log and the bases of the last good state and of those before it. Raises EtcdError."""
-    base: dict[str, int] = {}
-    changes: list[tuple[int, str, int, int]] = []
-    roots, revision = [], 0
-    for subtree_id, versions in _last_good(state):
-        root, earlier = subtree_of(subtree_id).root, None
-        found = [(each, _staged_keys(client, values, readers, subtree_id, each)) for each in versions]
-        for version, keys in reversed(found) if found[0][1] is not None else ():
-            if keys is not None and earlier is not None:
-                changed = differing_keys(earlier, keys)
-                changes += [(version.rollout, key, earlier.get(key, 0), keys.get(key, 0)) for key in changed]
-            elif keys is not None:
-                base |= keys
-                roots.append(root)
-            earlier, revision = earlier if keys is None else keys, max(revision, version.revision)
-    rollouts = {rollout.number: rollout for rollout in state.rollouts()}
-    number, writes = state.log.number + 1, list[Write]()
-    for rollout, group in groupby(sorted(changes), key=lambda change: change[0]):
-        own = list(group)
-        before, after = {key: old for _, key, old, _ in own}, {key: new for _, key, _, new in own}
-        at = max(after.values()) or (rollouts[rollout].revision if rollout in rollouts else revision)
-        write = Write(at, tuple(after), values=after, before=before, rollout=rollout)
-        writes.append(replace(write, bundle=1, stable=len(writes) + 1))
-    number = max(number, len(writes) + 1)
-    log = GroupLog(number - 1, revision, number if roots else 0, writes=tuple(writes), patterns=patterns)
-    listed = {root: readers.patterns.get(root, ()) for root in roots}
-    return log, {root: Base(listed[root], keys) for root, keys in by_root(base, roots).items()}
+class Migration:
+    """One reading of a resource's earlier records. Every method raises EtcdError."""
 
+    def __init__(self, client: Client, values: ValueStore, group: Group, resource: str, readers: Readers):
+        self._client, self._values, self._paths, self._resource = client, values, group.paths, resource
+        self._state = state = group.resources[resource]
+        self._is_repeated = group.protocol >= PROTOCOL
+        self._open = state.progress if state.progress.is_open else Progress()
+        self._held: list[HeldPart] = []
+        self._good: dict[str, list[_Version]] = {}
+        """For each root, its last good version after the earlier ones."""
+        for key in sorted(state.earlier_records, key=group.revision_of):
+            record, name = load(_Record, state.earlier_records[key]), _subtree_id(key)
+            self._held += (*record.parts, *record.going_along)
+            found = (*reversed(record.older), record.before, replace(record.version, rollout=record.rollout))
+            if record.version.name:
+                self._good[root_of(name)] = [replace(it, subtree=it.subtree or name) for it in found if it.name]
+        self._last = {root: own[-1] for root, own in self._good.items() if not _is_of_templates(root)}
+        of_absent_hosts = {
+            root: tuple(pattern for pattern in subtree_of(version.subtree).urgent if pattern[0] == "/")
+            for root, version in self._last.items()
+        }
+        self.readers = replace(readers, patterns={**of_absent_hosts, **readers.patterns})
 
-def _last_good(state: ResourceState) -> Iterator[tuple[str, list[_Version]]]:
-    """Yield the id of each subtree of keys with its last good version and the earlier ones, newest first."""
-    for key, value in state.earlier_records.items():
-        record, subtree_id = load(_LastGood, value), unquote(key.rpartition("/")[2])
-        versions = (replace(record.version, rollout=record.rollout), record.before, *record.older)
-        if record.version.name and not unquote(subtree_id).startswith("@"):
-            yield subtree_id, [version for version in versions if version.name]
+    def log_and_bases(self, stored: GroupLog) -> tuple[GroupLog, dict[str, Base]]:
+        """Return the log that replaces the ``stored`` one, and its bases."""
+        base, writes = self._completed_rollouts(first=stored.number + 1)
+        number = max([stored.number, *(write.stable for write in writes)]) + 1
+        log = GroupLog(
+            number=number - 1,
+            revision=max((version.revision for version in self._last.values()), default=0),
+            stable=number if self._last else 0,
+            candidate=number if self._open.number and not self._open.is_undone else 0,
+            writes=tuple(writes),
+            patterns=stored.patterns,
+            withdrawn=number,
+        )
+        if log.stable:  # Otherwise the first rollout has not ended, and carries all keys.
+            log = self._with_pending_writes(log, log.staged(base))
+        if self._is_repeated:
+            log = _with_holds_of(stored, log, log.staged(base))
+        patterns = self.readers.patterns
+        return log, {root: Base(patterns[root], keys) for root, keys in by_root(base, self._last).items()}
 
+    def _completed_rollouts(self, first: int) -> tuple[dict[str, int], list[Write]]:
+        """Return the keys of the oldest versions, and the writes of each rollout since then, for an undo."""
+        base: dict[str, int] = {}
+        changed = defaultdict[int, dict[str, int]](dict)
+        deployed = defaultdict[int, set[str]](set)
+        for root, versions in self._good.items():
+            if _is_of_templates(root):
+                for old, new in pairwise(versions):
+                    deployed[new.rollout] |= {shaping_name(new.name)} - {shaping_name(old.name)}
+                continue
+            found = list(map(self._keys_of, versions))
+            base |= found[0]
+            for version, (before, after) in zip(versions[1:], pairwise(found), strict=True):
+                changed[version.rollout] |= _changes(before, after)
+        rollouts = {rollout.number: rollout for rollout in self._state.rollouts()}
+        writes: list[Write] = []
+        for bundle, number in enumerate(sorted({*changed, *deployed}), first):
+            rollout, before = rollouts.get(number, Progress()), GroupLog(writes=tuple(writes)).staged(base)
+            own = self._writes(changed[number], deployed[number], before, rollout.changes, rollout.revision)
+            writes += (replace(write, bundle=bundle, stable=bundle, rollout=number) for write in own)
+        return base, writes
 
-def _staged_keys(
-    client: Client, values: ValueStore, readers: Readers, subtree_id: str, version: _Version
-) -> dict[str, int] | None:
-    """Return the staged keys of a version, from the history, a copy or the present keys; None if gone."""
-    subtree = subtree_of(version.subtree or subtree_id)
+    def _with_pending_writes(self, log: GroupLog, stable: Revisions) -> GroupLog:
+        """Add the held writes with their holds, and the writes of the open rollout."""
+        rollout = self._open
+        record = self._read(self._paths.progress(self._resource)) if rollout.number else _Record()
+        targets = [replace(version, subtree=name) for name, version in record.targets.items()]
+        wanted = dict(stable)
+        for version in (each for each in targets if root_of(each.subtree) in self._last):
+            wanted = with_roots_of(wanted, self._keys_of(version), [root_of(version.subtree)])
+        holds = [*self._held, *without_keys(record.blamed, keys_of(self._held))]
+        changed = _changes(stable, wanted) | {key: at for part in holds for key, at in part.revisions.items()}
+        told = [*rollout.changes, *(change for part in holds for change in part.changes)]
+        templates = self._deployed_templates(targets)
+        writes = self._writes(changed, templates, stable, told, rollout.revision)
+        own = [write for write in writes if keys_of(self._held).isdisjoint(write.keys)]
+        if rollout.is_undone:
+            stop = HeldPart(SINGLE_PART, cause=rollout.cause or rollout.reason, rollout=rollout.number)
+            stop = replace(stop, revision=rollout.undo_revision)
+            holds += (replace(stop, changes=(as_change(it),)) for it in own if it.keys and not record.blamed)
+            if templates:
+                holds.append(replace(stop, changes=(Change(0, (TEMPLATES,)),), templates=own[-1].templates))
+        pending = (replace(write, bundle=log.candidate) if write in own else write for write in writes)
+        revision = max([log.revision, *(version.revision for version in targets)])
+        return replace(log, revision=revision, writes=(*log.writes, *pending), holds=tuple(holds))
 
-    def sources() -> Iterator[Entries | None]:
-        stored = read_subtrees(client, [subtree.root], version.revision)
-        yield None if version.earlier_keys else stored
-        yield from values.copies(subtree.root)
-        if stored is not None:
-            held = {key: revision for key, revision in version.earlier_keys.items() if revision}
-            yield {key: it for key, it in stored.items() if key not in version.earlier_keys} | values.find(
-                held, ()
+    def _deployed_templates(self, targets: Iterable[_Version]) -> set[str]:
+        """Return the open rollout's templates: the hashes of their texts, and the names that hosts have tried."""
+        if not self._open.templates:
+            return set()
+        keys = (self._paths.exposure(self._resource, member) for member in self._state.exposures)
+        names = [self._read(key).template for key in keys]
+        names += (failure.template for failure in self._state.failures.values())
+        names += (version.name for version in targets if _is_of_templates(version.subtree))
+        good = {shaping_name(own[-1].name) for root, own in self._good.items() if _is_of_templates(root)}
+        return {*self._open.templates, *map(shaping_name, names)} - {"", *good}
+
+    def _writes(
+        self, changed: Revisions, templates: Collection[str], before: Revisions, told: Iterable[Change], at: int
+    ) -> list[Write]:
+        """Divide changes into the transactions that a record has ``told`` of. ``at`` dates the other deletions."""
+        last = {key: change for change in told for key in change.keys}
+        trigger, writes = self.readers.trigger, dict[int, Write]()
+        for key, revision in changed.items():
+            about = last.get(key) or Change(revision or at)
+            if trigger:  # All that has waited for a trigger is one write.
+                about = replace(about, revision=changed.get(trigger) or at)
+            write = writes.get(about.revision) or Write(about.revision, (), about.author, about.note)
+            writes[about.revision] = replace(
+                write,
+                keys=write.keys if key == trigger else (*write.keys, key),
+                values={**write.values, key: revision},
+                before={**write.before, key: before[key]} if key in before else write.before,
             )
-        yield from ({}, read_subtrees(client, [subtree.root], 0))
+        deployments = [Write(at, templates=tuple(sorted(templates)))] if templates else []
+        return [*(writes[revision] for revision in sorted(writes)), *deployments]
 
-    for entries in sources():
-        has_name = entries is not None and subtree.version(entries).name == version.name
-        if entries is not None and (has_name or subtree.trigger not in {"", *entries}):
-            return {
-                key: at for key, at in revisions_of(entries).items() if readers.stages(key, entries[key], {})
-            }
-    return None
+    def _read(self, key: str) -> _Record:
+        stored = self._client.get(key)
+        return load(_Record, stored.value if stored else b"")
+
+    def _keys_of(self, version: _Version) -> dict[str, int]:
+        """Return the revisions of a version's staged keys."""
+        subtree, keys = subtree_of(version.subtree), dict[str, int]()
+        for entries in self._sources(version):
+            staged = {key: each for key, each in entries.items() if self.readers.stages(key, each, {})}
+            keys = revisions_of(staged)
+            # With a trigger, the name covers no other key.
+            if newest_put(staged) <= version.revision and (
+                subtree.trigger or subtree.version(entries).name == version.name
+            ):
+                return keys
+        deleted = within(dict.fromkeys(self._open.keys, _GONE), [subtree.root])
+        return deleted | {key: at if at <= version.revision else _GONE for key, at in keys.items()}
+
+    def _sources(self, version: _Version) -> Iterator[Entries]:
+        """Yield keys that may be those of a version. The last are the present ones, with its held keys."""
+        root, held = root_of(version.subtree), version.earlier_keys
+
+        def read(revision: int) -> Iterator[Entries]:
+            if (stored := read_subtrees(self._client, [root], revision, keys_only=True)) is not None:
+                earlier = within({key: Entry(b"", at) for key, at in held.items() if at}, [root])
+                yield {key: each for key, each in stored.items() if key not in held} | earlier
+
+        yield from read(version.revision)
+        yield from sorted(self._values.copies(root), key=newest_put, reverse=True)
+        yield from read(0)
 
 
-def with_stops(log: GroupLog, state: ResourceState) -> GroupLog:
-    """Add the holds of the earlier records, and make the writes of an open rollout the candidate."""
-    progress, number = state.progress, log.number + 1
-    records = [load(_Held, value) for value in state.earlier_records.values()]
-    parts = [*(part for each in records for part in (*each.parts, *each.going_along)), *progress.blamed]
-    deployments = [Write(progress.revision, templates=part.templates) for part in parts if part.templates]
-    if progress.is_open and progress.templates:
-        deployments.append(Write(progress.revision, templates=progress.templates))
-    if progress.is_undo_in_force or (progress.is_open and progress.reason_code == Reason.ROLLED_BACK):
-        stop = HeldPart(SINGLE_PART, cause=progress.cause or progress.reason, rollout=progress.number)
-        stop = replace(stop, revision=progress.undo_revision or log.revision)
-        of_keys = replace(stop, changes=(Change(stop.revision, progress.keys),))
-        parts += [] if progress.blamed else [of_keys]
-        held = replace(stop, changes=(Change(0, (TEMPLATES,)),), templates=progress.templates)
-        parts += [held] if progress.templates else []
-    last, holds = {key: write for write in log.pending for key in write.keys}, []
-    for part in parts:
-        own = [
-            key
-            for key in part.keys
-            if key in last and last[key].revision <= max(part.revision, part.revisions[key])
-        ]
-        own += [key for key in part.deleted if key in last and key not in own and not last[key].values[key]]
-        changes = tuple(replace(as_change(last[key]), keys=(key,)) for key in own)
-        holds += [part] if part.templates else [replace(part, changes=changes)] if changes else []
-    log = replace(log, writes=(*log.writes, *deployments), holds=tuple(holds))
-    if not progress.is_open or progress.is_undone:
-        return log
-    blamed = replace(log, holds=tuple(part for part in holds if part.rollout != progress.number))
-    own_writes = [
-        it for it in blamed.free if it.templates or it.revision <= progress.revision or not log.stable
+def _with_holds_of(stored: GroupLog, log: GroupLog, staged: Revisions) -> GroupLog:
+    """Keep the holds of a log that an earlier release could not read, unless their keys have changed since."""
+    kept = [
+        replace(write, bundle=0)
+        for write in stored.pending
+        if write not in stored.free
+        and all(staged.get(key, 0) in (at, write.before.get(key, 0)) for key, at in write.values.items())
     ]
-    writes = tuple(replace(each, bundle=number) if each in own_writes else each for each in log.writes)
-    return replace(log, writes=writes, candidate=number)
+    keys = {key for write in kept for key in write.keys}
+    holds = without_keys(stored.holds, keys_of(stored.holds) - keys - {TEMPLATES})
+    others = (write for write in log.writes if write.stable or keys.isdisjoint(write.keys))
+    return replace(log, writes=(*others, *kept), holds=(*without_keys(log.holds, keys), *holds))
+
+
+def _changes(before: Revisions, after: Revisions) -> dict[str, int]:
+    """Return the new revision of each key that differs; 0 for a deleted one."""
+    return {key: after.get(key, 0) for key in differing_keys(before, after)}
+
+
+def _subtree_id(key: str) -> str:
+    return unquote(key.rpartition("/")[2])
+
+
+def _is_of_templates(subtree_id: str) -> bool:
+    return root_of(subtree_id).startswith("@")

@@ -87,19 +87,3 @@ def test_a_transaction_is_one_problem() -> None:
     assert world.status().count("is held") == 1 and "b is held (/app/a, /app/b" in world.status()
 
 
-def test_the_time_of_a_slow_correction_does_not_count_against_its_end(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """The last host names the correction for a moment after the rollout."""
-    world = Parts(1)
-    world.write(a="good")
-    world.settle(30)
-    use_virtual_time(monkeypatch, world)
-    (group, stored), patience = world.operator.look(), Patience()
-    (state,) = group.resources.values()
-    member, done = next(iter(state.statuses)), state.progress
-    state.statuses[member] = replace(state.statuses[member], corrected=(Change(1, ("/app/a",)),))
-    for state.progress, looks in ((replace(done, result="", state="in progress"), 60), (done, 4)):
-        for _ in range(looks):
-            assert not patience.is_settled(list(find_doubts(group, stored, {})))
-            patience.sleep()

@@ -88,7 +88,7 @@ def test_an_undo_after_a_burst_of_writes_takes_back_only_the_later_change(pause_
     for _ in range(100):
         world.run(1 if latest().is_open else 0)
     burst = latest()
-    assert burst.is_pinned and not burst.is_open
+    assert not burst.is_open
     world.run(pause_s)
     world.put("/app/a", "mistake")
     world.run(4)

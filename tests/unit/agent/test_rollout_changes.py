@@ -232,7 +232,8 @@ def test_a_wait_succeeds_only_if_its_change_runs(result, is_status, monkeypatch)
     world.put("/app/a", "mine")
     if is_status:
         _, doubts = GroupObserver(world.client, PATHS, Report().prefix).wait(math.inf)
-        assert bool(doubts) == (result != "applied")
+        assert bool(doubts) == (result not in ("applied", "replaced"))  # It awaits the keys, not one write.
+        assert doubts or len(having(world, world.keys["/app/a"].split()[0])) == 2
     else:
         assert follow(world, "/app/a") == result
 

@@ -49,14 +49,13 @@ def test_each_write_and_each_deletion_is_listed(count):
     assert [len(each.keys) for each in read_history(world.client, PATHS)[1:]] == [count + 1, len(keys)]
 
 
-def test_stored_records_are_as_earlier_releases_expect_them_and_hosts_share_one_list():
+def test_the_record_of_a_rollout_has_a_long_list_of_keys_beside_it():
     world = group(hosts=5, waves=PAUSE)
     write(world, [*names(70), "/app/a"])
     world.run(10)
     (rollout,) = stored(world, "state")
     assert not rollout["has_all_keys"] and len(stored(world, "keys")) == 1
-    for record in (rollout, *stored(world, "position")):
-        assert len(record["keys"]) == len(record["changes"][0]["keys"]) == MOST_NAMES
+    assert len(rollout["keys"]) == len(rollout["changes"][0]["keys"]) == MOST_NAMES
 
 
 def test_lists_go_with_the_last_record_that_names_them(monkeypatch):

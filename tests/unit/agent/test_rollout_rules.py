@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 
 from etcd_agent.model.definitions import subtrees_of
 from etcd_agent.model.settings import Report, Resource, Rollout, Wave
-from etcd_agent.rollout.host.known_versions import KnownVersions
 from etcd_client import ops
 from etcd_fleet.operator.doubts import find_doubts
 from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
@@ -26,6 +25,7 @@ from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitReason
 from etcd_fleet.protocol.entries import Entry
 from etcd_fleet.protocol.paths import host_key, resource_key
+from etcd_fleet.protocol.group_log import GroupLog, Write
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
     PROTOCOL,
@@ -34,12 +34,10 @@ from etcd_fleet.protocol.records import (
     Halt,
     HostFailure,
     HostStatus,
-    LastGood,
     Version,
     load_halt,
 )
 from etcd_fleet.protocol.subtrees import KeySubtree, is_urgent, subtree_of, version_name
-from etcd_fleet.state.last_good import LastGoodStore
 from tests.properties import fleet_host
 from tests.properties.fleet_host import PATHS, Disk
 from tests.properties.fleet_oracle import Oracle
@@ -135,18 +133,15 @@ def test_the_first_rollout_has_no_last_good_state():
     assert not world.operator.undo(keys=False)
 
 
-def test_a_halt_needs_more_than_max_failures_of_the_present_change():
-    def failed():
-        return len(state(world).failures)
-
+def test_a_change_that_has_run_nowhere_is_stopped_by_one_rollback_without_a_halt():
     world = group(hosts=4, max_concurrent=1, max_failures=1)
     for _ in range(2):
         world.put("/app/a", "bad")
-        until(world, lambda: failed() == 0)
-        until(world, lambda: failed() == 1)
-        assert world.client.get(PATHS.halt) is None
+        until(world, lambda: not state(world).failures)
+        until(world, lambda: state(world).failures)
         world.settle()
-        assert failed() == 2 and world.client.get(PATHS.halt)
+        assert len(state(world).failures) == 1 and world.client.get(PATHS.halt) is None
+        assert len(having(world, "good")) == 4 and world.operator.rollout().state == RolloutPhase.HALTED
 
 
 def test_the_halt_of_an_operator_outlasts_newer_changes():
@@ -260,7 +255,7 @@ def test_a_canary_of_the_former_version_is_followed_by_its_reports():
 
 def test_no_progress_until_the_deadline_is_blocked():
     world = group(hosts=3)
-    world.hosts[2]._read_keys = lambda: None
+    world.hosts[2]._is_blocked = lambda _: True  # Its agent lives, but runs no pass.
     world.put("/app/a", "new")
     world.run(25)
     assert world.operator.rollout().state == RolloutPhase.IN_PROGRESS
@@ -271,7 +266,7 @@ def test_no_progress_until_the_deadline_is_blocked():
     )
     promote(world)
     assert (world.operator.rollout().state, world.operator.rollout().failed) == (RolloutPhase.DONE, ("h2",))
-    del world.hosts[2]._read_keys
+    del world.hosts[2]._is_blocked
     world.run(15)
     assert (world.operator.rollout().failed, world.operator.rollout().reason) == ((), "")
 
@@ -395,8 +390,9 @@ def test_a_failure_in_a_later_wave_can_undo_the_earlier_ones():
     world = group(waves=WAVES, on_failure="undo", max_failures=0, max_concurrent=1)
     world.put("/app/a", "new")
     until(world, lambda: world.operator.rollout().done == 4)
-    change = next(iter(state(world).statuses.values())).change
-    failure = HostFailure("gone", "app", 1, change, "sick", rollout=world.operator.rollout().number)
+    number, log = world.operator.rollout().number, state(world).log
+    writes = tuple(write.revision for write in log.carried)
+    failure = HostFailure("gone", "app", 1, error="sick", rollout=number, bundle=log.candidate, writes=writes)
     world.client.put(PATHS.failure("app", "gone"), dump(failure))
     world.run(60)
     assert len(having(world, "good")) == 10
@@ -482,7 +478,7 @@ def test_an_undo_holds_the_templates_when_only_the_keys_are_put_back():
     world.run(10)
     world.undo(keys=True)
     world.run(30)
-    assert not having(world, "new", "template") and world.operator.rollout().state == RolloutPhase.HALTED
+    assert not having(world, "new", "template") and not world.operator.is_applied()
     world.template = "template 0"
     for host in world.hosts:
         host.deploy(world.template)
@@ -610,28 +606,6 @@ def test_a_renamed_resource_does_not_release_a_paused_change(first):
     assert len(having(world, "new", resource="second")) == 4 and world.operator.is_applied()
 
 
-@pytest.mark.parametrize("exposed_is_first", [False, True])
-@pytest.mark.parametrize("left", [{}, {"state": "blocked", "hosts": 1, "done": 0}])
-def test_a_pause_of_the_former_version_stays_with_its_hosts(left, exposed_is_first):
-    """0.2.0 recorded only how many of the living hosts had the change."""
-    world = group(hosts=4, waves=PAUSE)
-    world.put("/app/a", "new")
-    world.run(10)
-    exposed = having(world, "new")
-    for host in world.hosts:
-        host.is_alive, host.disks["app"].version = False, b""
-    world.run(15)
-    former = replace(state(world).progress, inherited=None, known_hosts=0, stage_hosts=0, **left)
-    world.client.put(PATHS.key("state", "app"), dump(former))
-    world.client.delete_prefix(PATHS.key("exposed", ""))
-    world.client.delete_prefix(PATHS.key("good", "app", "@"))
-    for host in sorted(world.hosts, key=lambda each: (each.name in exposed) != exposed_is_first):
-        host.start()
-        world.run(15)
-    paused = world.operator.rollout()
-    assert (paused.state, [*paused.exposed], having(world, "new")) == (RolloutPhase.PAUSED, exposed, exposed)
-
-
 def test_a_resource_does_not_wait_for_the_paused_change_of_one_that_it_requires():
     """Only its own change does: not its urgent keys, its first files, or its undo."""
     world = group(hosts=3, resources=("app", "second"), waves=(Wave(2, pause=True),), requires=("second",))
@@ -741,7 +715,7 @@ def test_a_host_that_the_newer_change_does_not_affect_is_no_test_of_it():
 
 
 def test_a_change_after_the_canary_has_stopped_is_a_new_rollout():
-    """The other hosts name the newer keys before they know that these change their files."""
+    """The other hosts are slow to see that the newer keys change their files."""
     world = group(hosts=3, waves=PAUSE)
     world.put("/app/a", "first")
     world.settle(6)
@@ -752,11 +726,6 @@ def test_a_change_after_the_canary_has_stopped_is_a_new_rollout():
     world.put("/app/a", "second")
     for host in world.living:
         host._read_keys()
-        records = host.member.tracked["app"].records
-        versions = host.member.tracked["app"].versions
-        versions.begin_pass(versions.present.resource, host.snapshots["app"], versions.files)
-        records.begin_pass(versions.present, is_v2=False)
-        host.member.flush()
         host.due_at["app"] = world.now + 5
     world.settle()
     assert (world.operator.rollout().state, having(world, "second")) == (RolloutPhase.BLOCKED, [])
@@ -773,7 +742,7 @@ def test_a_refusal_before_any_test_is_not_answered_with_promote():
     first.wake("app")
     world.settle()
     assert (
-        world.operator.rollout().state == RolloutPhase.BLOCKED and " undo " in world.operator.rollout().next
+        world.operator.rollout().state == RolloutPhase.HALTED and " undo " in world.operator.rollout().next
     )
 
 
@@ -861,18 +830,18 @@ def test_an_exposed_host_that_has_died_still_counts():
 
 def test_a_version_that_no_service_has_run_is_not_the_last_good_one():
     world = group(hosts=2, waves=(Wave(1),))
-    before = state(world).last_good["/app"]
+    before = state(world).log.stable
     for host in world.hosts:
         host.is_service_running = False
     world.put("/app/a", "new")
     for _ in range(3):
         promote(world)
-    assert state(world).last_good["/app"] == before and "does not run" in world.operator.rollout().reason
+    assert state(world).log.stable == before and "does not run" in world.operator.rollout().reason
     for host in world.hosts:
         host.is_service_running = True
         host.wake("app")
     world.run(10)
-    assert world.operator.is_applied() and state(world).last_good["/app"] != before
+    assert world.operator.is_applied() and state(world).log.stable > before
 
 
 def test_a_key_that_a_layer_hides_on_all_living_hosts_is_not_accepted():
@@ -932,14 +901,14 @@ def test_a_host_that_was_away_takes_the_template_that_the_others_have_tested():
     assert "h3" in having(world, "new", "template") and "h3" in having(world, "good")
 
 
-def test_the_setting_urgent_does_not_release_a_paused_key():
+def test_a_key_that_the_hosts_newly_list_as_urgent_no_longer_waits_for_a_pause():
     world = group(hosts=3, waves=PAUSE)
     world.put("/app/a", "new")
     world.run(10)
     for host in world.hosts:
         host.configure((*URGENT, "/app/a"))
     world.run(30)
-    assert len(having(world, "new")) == 1
+    assert len(having(world, "new")) == 3 and world.operator.is_applied()
 
 
 def test_the_clock_of_the_coordinator_does_not_matter():
@@ -991,10 +960,11 @@ def test_a_version_is_named_by_keys_and_revisions():
 def test_documents_are_read_back():
     policy = Rollout("web", canary=("a",), waves=(Wave(10, True, 0.0, True), Wave(20)))
     for document in (
-        HostStatus("ready", 5, "change", "c", {"/a": Version("n", 3)}, policy=policy),
+        HostStatus("ready", 5, "change", subtrees={"/a": Version("n", 3)}, policy=policy),
         Assignment(2, 3, {"app": Grant("go", 5, bake_s=1.5)}),
-        Progress("app", 4, targets={"/a": Version("n", 3, 2)}),
-        Halt(HaltedBy.AGENT, "web1", "nginx", 7, "abc", ("/n",), "unhealthy", 5.0),
+        Progress("app", 4, bundle=3),
+        GroupLog(5, 9, writes=(Write(9, ("/a",), values={"/a": 9}, before={"/a": 2}, bundle=5),)),
+        Halt(HaltedBy.AGENT, "web1", "nginx", 7, ranges=("/n",), error="unhealthy", at=5.0),
     ):
         assert load(type(document), dump(document).encode()) == document
 
@@ -1010,7 +980,7 @@ FIELDS = ["by", "host", "revision", "ranges", "at", "parts", "policy", "waves", 
     lambda inner: st.lists(inner) | st.dictionaries(st.sampled_from(FIELDS), inner),
 ).map(lambda value: json.dumps(value).encode())))  # fmt: skip
 def test_any_value_can_be_read(value):
-    for kind in (HostStatus, Assignment, LastGood, Progress, HostFailure):
+    for kind in (HostStatus, Assignment, GroupLog, Progress, HostFailure):
         assert load(kind, dump(load(kind, value)).encode()) == load(kind, value)
     assert load_halt(value).reason
 
@@ -1091,7 +1061,7 @@ def test_a_host_that_restarts_during_a_change_goes_back_if_another_one_rolls_it_
     assert (world.operator.rollout().state, having(world, "bad")) == (RolloutPhase.HALTED, [])
 
 
-def test_urgent_keys_come_with_the_last_good_ones_if_those_in_force_are_gone():
+def test_urgent_keys_reach_a_host_that_has_lost_the_record_of_its_files_after_a_compaction():
     world = group(hosts=3, waves=PAUSE)
     world.put("/app/a", "replaced")
     world.run(30)
@@ -1103,7 +1073,7 @@ def test_urgent_keys_come_with_the_last_good_ones_if_those_in_force_are_gone():
     first.disks["app"].current.version = None
     first.start()
     world.change_urgent()
-    assert first.name in having(world, "good") and first.disks["app"].files["services"]
+    assert first.name in having(world, "replaced") and first.disks["app"].files["services"]
 
 
 @pytest.mark.parametrize("is_stuck", [False, True])
@@ -1121,14 +1091,6 @@ def test_a_pipeline_waits_a_while_for_a_host_that_is_reinstalled_after_the_rollo
     _, doubts = GroupObserver(world.client, PATHS, Report().prefix).wait(limit_s=100)
     assert [each.reason for each in doubts] == ["h2: app: it has not applied the keys yet"] * is_stuck
     assert (20 if is_stuck else 3) <= world.now - began < (25 if is_stuck else 8)
-
-
-def test_a_version_without_keys_needs_neither_history_nor_a_copy():
-    world = group(hosts=1)
-    world.put("/hosts/h0/app/a", "own")
-    world.compact()
-    store = LastGoodStore(world.client, PATHS, "app", "/no/copies")
-    assert store.read_entries(Version(version_name({}), 2, subtree="/hosts/h0"), {}) == {}
 
 
 @pytest.mark.parametrize(
@@ -1237,9 +1199,7 @@ def test_no_undo_is_advised_for_a_first_rollout(value):
     assert world.operator.rollout().next == "correct the keys or the templates"
 
 
-@pytest.mark.parametrize("can_hold", [True, False])
-def test_a_key_that_a_person_has_written_often_is_not_sent_out_again_and_again(can_hold, monkeypatch):
-    monkeypatch.setattr(KnownVersions, "has_parts", KnownVersions.has_parts if can_hold else False)
+def test_a_key_that_a_person_has_written_often_is_not_sent_out_again_and_again():
     world = Programs(1, Rollout("web", canaries=1, bake_s=6.0, on_failure="undo", lease_ttl_s=9.0))
     world.keep_writing("/app/weight", 3)
     world.operator.halt()
@@ -1250,7 +1210,7 @@ def test_a_key_that_a_person_has_written_often_is_not_sent_out_again_and_again(c
     world.run(120)
     assert len(world.reached[world.keys["/app/a"]]) <= 2
     world.put("/app/a", "mended")
-    until(world, lambda: having(world, "mended"), 30 if can_hold else 5)  # after the script's rollout
+    until(world, lambda: having(world, "mended"), 30)  # after the script's rollout
 
 
 def test_the_newest_write_of_a_steady_writer_does_not_keep_other_keys_from_going_back():

@@ -16,7 +16,8 @@ def is_removed(decision: Decision) -> bool:
     if observed.statuses:
         return False
     has_had_it = not observed.exposures.keys().isdisjoint(group.members)
-    return has_had_it or not group.living_hosts().isdisjoint([*decision.failures, *decision.progress.failed])
+    hosts = (*decision.failures, *decision.progress.failed, *decision.progress.readers)
+    return has_had_it or not group.living_hosts().isdisjoint(hosts)
 
 
 def _dead_exposed_hosts(decision: Decision) -> tuple[str, ...]:

@@ -51,10 +51,15 @@ def _add_deployment(decision: Decision, writes: list[Write], member: str) -> Non
     """
     name, stable = decision.observed.statuses[member].templates[:2]
     same = (at for at, each in enumerate(writes) if text_hash(name) in map(text_hash, each.templates))
-    if (index := max(same, default=None)) is not None and not (last := writes[index]).stable:
+    if (index := max(same, default=None)) is not None:
+        last = writes[index]
         failed = [part.host for part in decision.log.holds if set(part.templates) & set(last.templates)]
         is_new_text = text_hash(name) != text_hash(stable)
-        if not failed or (is_new_text and decision.observed.host_of(member) not in failed):
+        if last.stable:  # The host was away while the others have tested this text.
+            is_same = is_new_text and not any(each.templates for each in writes[index + 1 :])
+        else:
+            is_same = not failed or (is_new_text and decision.observed.host_of(member) not in failed)
+        if is_same:
             writes[index] = replace(last, templates=(*last.templates, name))
             return
     writes.append(Write(decision.group.revision, templates=(name,)))
@@ -137,7 +142,18 @@ def follow(decision: Decision) -> None:
     if is_due:
         _begin(decision)
     if decision.progress.is_open and (own := writes_of_rollout(decision)):
-        decision.progress = describing(decision, decision.progress, own)
+        decision.progress = describing(decision, _without_hidden(decision, own), own)
+
+
+def _without_hidden(decision: Decision, own: Sequence[Write]) -> Progress:
+    """Return the rollout's record without the writes that the hosts' own layers have turned out to hide."""
+    progress, hidden = decision.progress, filter(decision.observed.is_hidden, decision.log.carried)
+    keys = {key for write in hidden for key in write.keys}.difference(*(write.keys for write in own))
+    return replace(
+        progress,
+        keys=tuple(key for key in progress.keys if key not in keys),
+        changes=tuple(each for each in progress.changes if not keys.issuperset(each.keys)),
+    )
 
 
 def _has_newer_change(decision: Decision, member: str) -> bool:
@@ -175,7 +191,8 @@ def _begin(decision: Decision) -> None:
     logged = {write.revision for write in decision.log.carried}
     earlier = (each for each in previous.changes if previous.is_running and each.revision in logged)
     newest = max(logged, default=decision.log.revision)
-    decision.progress = replace(progress, revision=newest, has_all_keys=True).with_changes(
+    readers = decision.observed.some_hosts(decision.observed.statuses)
+    decision.progress = replace(progress, revision=newest, has_all_keys=True, readers=readers).with_changes(
         each for each in earlier if held.isdisjoint(each.keys)
     )
     if not decision.log.stable:
@@ -184,8 +201,9 @@ def _begin(decision: Decision) -> None:
 
 
 def writes_of_rollout(decision: Decision) -> list[Write]:
-    """Return the candidate's writes, without the later ones to other keys, which have changed no file."""
-    progress, carried = decision.progress, decision.log.carried
+    """Return the candidate's writes, without those that have changed no file: hidden ones, and later ones."""
+    progress = decision.progress
+    carried = [write for write in decision.log.carried if not decision.observed.is_hidden(write)]
     own = [write for write in carried if write.bundle <= progress.bundle]
     together = set(map(id, (*own, *linked(carried, progress.keys))))
     return [write for write in carried if id(write) in together]

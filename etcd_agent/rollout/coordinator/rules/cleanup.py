@@ -45,6 +45,8 @@ def _with_failed_hosts(decision: Decision, lagging: Sequence[str]) -> Progress:
     refusing = [member for member in lagging if _refuses(observed.statuses[member])]
     still_failed = set(progress.failed) & {*map(observed.host_of, lagging), *decision.failures}
     failed = tuple(sorted(still_failed.union(observed.some_hosts(refusing)))[:MOST_NAMES])
+    if progress.reason_code == Reason.CANNOT_GO_BACK:  # The command that has asked for the undo reads it.
+        return replace(progress, failed=failed)
     if refusing and not progress.failed:
         text = f"{observed.host_of(min(refusing))} lacks the change: {observed.statuses[min(refusing)].error}"
         return replace(progress, failed=failed, reason=text, reason_code=Reason.HOSTS_LEFT_OUT)

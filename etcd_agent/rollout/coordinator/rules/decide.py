@@ -40,6 +40,8 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     _number_earlier_rollout(decision)
     _record_settings(decision)
     candidates.log_deployments(decision)
+    if not decision.progress.may_be_cancelled:  # That would make undone transactions stable again.
+        decision.change_log(writes=writes.without_replaced_transactions(decision.log).writes)
     stops.release(decision)
     stops.stop_failed(decision, stops.stopping_failures(decision))
     # Each changes the requests or the exposed hosts, which the other rules must first see in the store.

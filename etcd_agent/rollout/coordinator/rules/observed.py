@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
-from functools import cache, partial
+from functools import cache, cached_property, partial
 
 from etcd_agent.rollout.coordinator.rules.settings import settings_in_force
 from etcd_fleet.protocol.codes import ApplyKind, HostState
@@ -93,6 +93,15 @@ class ObservedState:
     def readers_of(self, write: Write) -> list[str]:
         """Return the members that read a key of a pending write, or have its templates."""
         return [member for member in self.statuses if any(each is write for each in self.pending_for(member))]
+
+    def is_hidden(self, write: Write) -> bool:
+        """Whether a write has readers, and each has a later layer that overrides all of its keys."""
+        is_overridden = not self._hidden.isdisjoint(write.keys)
+        return is_overridden and not any(self.visible_keys(member, write) for member in self.statuses)
+
+    @cached_property
+    def _hidden(self) -> set[str]:
+        return {key for status in self.statuses.values() for key in status.hidden}
 
     # --- about one member ---
 

@@ -53,6 +53,21 @@ def without_urgent_keys(log: GroupLog, keys: Collection[str]) -> GroupLog:
     return replace(log, writes=writes, holds=without_keys(log.holds, keys)) if keys else log
 
 
+def without_replaced_transactions(log: GroupLog) -> GroupLog:
+    """Drop each pending transaction whose values are all replaced, so that it ties their writes no longer."""
+    writes, following = list(log.writes), dict[str, int]()
+    for index, write in reversed(list(enumerate(log.writes))):
+        later = [following.get(key, 0) for key in write.values]
+        is_replaced = len(set(later)) > 1 and all(later) and not write.stable
+        if is_replaced and all(writes[at].bundle or not write.bundle for at in later):
+            for key, at in zip(write.values, later, strict=True):
+                writes[at] = replace(writes[at], before={**writes[at].before, key: write.before.get(key, 0)})
+            writes[index] = Write(0)
+        else:
+            following |= dict.fromkeys(write.values, index)
+    return replace(log, writes=tuple(each for each in writes if each.values or each.templates))
+
+
 def trimmed(log: GroupLog, bases: Mapping[str, Base]) -> tuple[GroupLog, dict[str, Base]]:
     """Move the stable writes that no undo reaches into the base. Returns the log and the changed bases."""
     is_long = len(log.writes) > _MOST_WRITES
