@@ -91,7 +91,9 @@ class Migration:
             self._held += (*record.parts, *record.going_along)
             found = (*reversed(record.older), record.before, replace(record.version, rollout=record.rollout))
             if record.version.name:
-                self._good[root_of(name)] = [replace(it, subtree=it.subtree or name) for it in found if it.name]
+                self._good[root_of(name)] = [
+                    replace(it, subtree=it.subtree or name) for it in found if it.name
+                ]
         self._last = {root: own[-1] for root, own in self._good.items() if not _is_of_templates(root)}
         of_absent_hosts = {
             root: tuple(pattern for pattern in subtree_of(version.subtree).urgent if pattern[0] == "/")
@@ -177,7 +179,12 @@ class Migration:
         return {*self._open.templates, *map(shaping_name, names)} - {"", *good}
 
     def _writes(
-        self, changed: Revisions, templates: Collection[str], before: Revisions, told: Iterable[Change], at: int
+        self,
+        changed: Revisions,
+        templates: Collection[str],
+        before: Revisions,
+        told: Iterable[Change],
+        at: int,
     ) -> list[Write]:
         """Divide changes into the transactions that a record has ``told`` of. ``at`` dates the other deletions."""
         last = {key: change for change in told for key in change.keys}
