@@ -293,7 +293,11 @@ def rollout_resume(
 
 def _end_halt(client: Client, caller: Caller, paths: Paths) -> None:
     """End a group's halt, and print which changes now continue and which remain stopped."""
-    was_halted = actions.end_halt(client, paths)
+    try:
+        was_halted = actions.end_halt(client, paths)
+    except NotApplicable:  # A correction may have been written a moment ago.
+        _with_newest_write(client, caller, paths, None)
+        was_halted = actions.end_halt(client, paths)
     with suppress(PermissionDenied):
         records = read_group(client, paths)
         stopped = [each for each in _open_rollouts(records) if each.is_undone or each.failed]

@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
+from urllib.parse import unquote
 
 from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, State
@@ -197,7 +198,9 @@ def _has_unreported_change(group: Group, resource: str, stored: StoredKeys | Non
     statuses = group.living(resource).values()
     if stored is None or not statuses or any(status.is_quiet for status in statuses):
         return False
-    return bool(stored.unlogged_keys(group.resources[resource]))
+    state = group.resources[resource]
+    is_of_earlier_release = state.progress.number and not state.log.revision
+    return not is_of_earlier_release and bool(stored.unlogged_keys(state))
 
 
 def has_stable_bundle(state: ResourceState, member: str) -> bool:
@@ -310,7 +313,10 @@ def former_reports(group: Group, hosts: Iterable[HostReports]) -> Iterator[tuple
     living, name = group.living_hosts(), group.paths.group
     for host in (host for host in hosts if not host.is_alive and host.name not in living):
         for resource, report in host.resources.items():
-            if resource in group.resources and report.get("group") == name:
+            # A report of 0.7.0 names no group, but that release has a record of each member's templates.
+            earlier = group.resources[resource].earlier_records if resource in group.resources else ()
+            is_named = any(f"/@{host.name}~" in unquote(unquote(key)) for key in earlier)
+            if resource in group.resources and (report.get("group") == name or is_named):
                 yield host.name, report
 
 

@@ -124,12 +124,12 @@ def held_warnings(
 ) -> Iterator[str]:
     """Yield a line for each held write that stays behind in the parts of these keys, and is not ``told``.
 
-    The writes that a group has rolled back together share one line.
+    The writes that a group has stopped together share one line.
     """
     lines: dict[object, tuple[str, Problem]] = {}
     for group, problem in held_beside(client, prefix, report_prefix, user, keys, revision):
         part = problem.part
-        line = (group, problem.place, part.cause) if group and part.is_among_others else len(lines)
+        line = (group, problem.place, part.cause) if group and part.is_stopped else len(lines)
         earlier = lines[line][1].part.changes if line in lines else ()
         lines[line] = group, replace(problem, part=replace(part, changes=(*earlier, *part.changes)))
     for group, problem in lines.values():

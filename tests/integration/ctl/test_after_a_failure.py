@@ -130,7 +130,7 @@ def test_the_command_that_an_undo_prints_leaves_a_later_change_alone(shop, tmp_p
 def test_the_status_says_why_hosts_have_rolled_a_leased_write_back(shop):
     with Client(shop.url) as client:
         client.put("/shop/value", "bad", lease=client.lease(600).lease_id)
-    shop.await_status("ROLLED BACK")
+    shop.await_status("#2: HALTED")  # It replaces a setting, so it has a rollout.
     shop.await_status("a write is held (/shop/value): ")
     assert shop.ctl("rollout status web").count("exit status 1; the last good value stays in use") == 1
 
