@@ -589,7 +589,9 @@ class ResourceApplier:
             step = replace(step, resource=replace(step.resource, parts=wanted.resource.parts))
         if step.only_renders and (snapshot := step.snapshot):
             plan = partial(self.plan, step.resource, snapshot)
-            return _result_of(step.resource, lambda: PassOutcome(PLANNED, snapshot.revision, hash=plan().target.hash))
+            return _result_of(
+                step.resource, lambda: PassOutcome(PLANNED, snapshot.revision, hash=plan().target.hash)
+            )
         if step.version is None or step.snapshot is None:
             return self._run_step(gate, wanted, step)
         host = self._host_log(

@@ -116,7 +116,7 @@ def take_writes(log: Log, keys: Keys, rewritten: Set[str]) -> Log:
 
 
 def holds_after(before: Holds, holds: Holds, written: Collection[str], patterns: Patterns) -> Holds:
-    """Return the ``holds`` that remain after a write to staged keys, which has taken keys out of ``before``."""
+    """Return the ``holds`` that remain after a staged write, which has taken keys out of ``before``."""
     parts = keys_by_part(written, patterns).keys()
 
     def is_due(part: HeldPart) -> bool:

@@ -7,6 +7,7 @@ never contain a value; ``state/values.py`` finds those.
 
 from __future__ import annotations
 
+import itertools
 import zlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -91,6 +92,8 @@ class GroupLog(SparseRecord):
     """The number of the latest record that has taken a write out of a bundle, or has retried one."""
     held: int = 0
     """The number of the latest record that has changed the holds."""
+    retried: int = 0
+    """The revision of the latest request to retry the first candidate, which has no writes of its own."""
     replacements: int = 0
     """How often newer writes have made the hosts begin again; see ``rules/candidates.py``."""
     corrected: tuple[str, ...] = ()
@@ -186,7 +189,7 @@ class GroupLog(SparseRecord):
                 left_out += write.templates
             elif names := [name for name in known if name in write.templates]:
                 return names[0]
-        pairs = zip(earlier, earlier[1:], strict=False)
+        pairs = itertools.pairwise(earlier)
         kept = (name for name, before in pairs if not is_among(name, before, left_out))
         return next(kept, earlier[-1] if earlier else known[0])
 

@@ -285,7 +285,11 @@ class Host:
             coordinator = self.coordinator
             if coordinator is None or self.client.is_cut:
                 return
-            if coordinator.revision == store.revision and world.now < self.renews_at and not coordinator.noticed:
+            if (
+                coordinator.revision == store.revision
+                and world.now < self.renews_at
+                and not coordinator.noticed
+            ):
                 return
             coordinator.lease.keep_alive_once()
             self.renews_at = world.now + TTL_S / 2
@@ -305,7 +309,9 @@ class Host:
     def _pass(self, resource, snapshot):
         name = resource.name
         resource = replace(resource, sources=(("main", self.template),))
-        agent = Surroundings(self.disks[name].observe, self._run_step, partial(self._tell_coordinator, name), self._pause)
+        agent = Surroundings(
+            self.disks[name].observe, self._run_step, partial(self._tell_coordinator, name), self._pause
+        )
         running = greenlet(self.member.begin_pass(resource).run_pass)
         result = running.switch(resource, snapshot, agent, False)
         while not running.dead:
@@ -362,7 +368,9 @@ class Host:
             yield
         if step.only_renders:
             keys = {key: each.value.decode() for key, each in snapshot.entries.items()}
-            return PassOutcome(PLANNED, 0, hash=repr(render(name, self.name, step.resource.sources[0][1], keys)))
+            return PassOutcome(
+                PLANNED, 0, hash=repr(render(name, self.name, step.resource.sources[0][1], keys))
+            )
         if step.is_dry_run:
             files = render(
                 name, self.name, "", {key: each.value.decode() for key, each in snapshot.entries.items()}
@@ -393,7 +401,11 @@ class Host:
             if isinstance(error := self.world.probe(self, files), CheckError):
                 return error
             if error and not self._is_forced(name, error.targets):
-                turn = None if records.status.refusal.waits_for else (yield from self._acquire(name, 0, claims=False))
+                turn = (
+                    None
+                    if records.status.refusal.waits_for
+                    else (yield from self._acquire(name, 0, claims=False))
+                )
                 return turn or error
         if is_gated and (refusal := (yield from self._acquire(name, snapshot.revision))):
             return refusal

@@ -8,10 +8,10 @@ from typing import NamedTuple
 
 from etcd_agent.apply.bundles.engine import Engine
 from etcd_agent.apply.bundles.host_log import HostLog
-from etcd_agent.apply.bundles.refusals import Refusals
 from etcd_agent.errors import AgentError, fit_for_all
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.gate import PassResult
+from etcd_agent.model.refusals import Refusals
 from etcd_agent.model.results import HELD, ROLLED_BACK, UNCHANGED, WRITTEN, PassOutcome
 from etcd_agent.model.version import HostVersion
 from etcd_fleet.protocol import bundles

@@ -200,6 +200,7 @@ class Coordinator:
                 absent_canaries=self._absent_canaries,
                 log=log,
                 bases=bases,
+                is_migrating=migration.is_due(group, resource),
                 retries=reading.retries,
                 rested_s=now - reading.logged_at,
             )
@@ -225,10 +226,11 @@ class Coordinator:
         try:
             revision = self._client.range(self._paths.coordinator).revision
             if is_migrating:
-                log, bases = migration.log_from(self._client, values, state, readers, log.patterns)
+                earlier = migration.Migration(self._client, values, group, resource, readers)
+                readers, (log, bases) = earlier.readers, earlier.log_and_bases(log)
             reader = KeyReader(self._client, values, readers, log, bases, reading.values)
             reader.read(revision)
-            log = migration.with_stops(reader.log, state) if is_migrating else reader.log
+            log = reader.log
             reading.retries = read_retries(self._client, revision) if log.holds else {}
         except PermissionDenied as error:
             text = f"{self._host} coordinates the group, and must read the keys of all its hosts"
@@ -243,7 +245,7 @@ class Coordinator:
         return ValueStore(self._client, self._paths, resource, copies_prefix)
 
     def _copy_values(self, decision: Decision) -> None:
-        """Copy the values that a decision's records name for the first time, before any host can read those."""
+        """Copy the values that a decision's records newly name, before any host can read those."""
         stored, prefix = decision.stored, decision.policy.last_good_prefix
         if prefix and decision.log.number != stored.log.number:
             roots = {root for root, base in decision.bases.items() if base != stored.bases.get(root)}

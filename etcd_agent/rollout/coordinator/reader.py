@@ -27,7 +27,7 @@ from etcd_fleet.state.values import ValueStore, read_subtrees
 logger = logging.getLogger(__name__)
 
 _MOST_STEPS = 8
-"""So many transactions are read from the history at a time. Earlier ones show only in their keys' revisions."""
+"""So many transactions are read from the history at a time. Earlier ones show only as revisions of keys."""
 _MOST_COPIES = 20
 """After so many copies of single writes, a subtree is copied as a whole."""
 _MOST_UNREAD_ROOTS = 100
@@ -141,7 +141,7 @@ class KeyReader:
     def _transactions(
         self, known: Revisions, listing: Entries, revision: int
     ) -> Iterator[tuple[int, Sequence[str], Entries, Entries]]:
-        """Yield the revision and the keys of each write since ``known``, with the store before and after it."""
+        """Yield revision and keys of each write since ``known``, with the store before and after it."""
         steps: list[tuple[int, Sequence[str], Entries, Entries]] = []
         while (changed := self._readers.changed(known, listing)) and len(steps) < _MOST_STEPS:
             deleted = [(key, revision) for key in changed if key not in listing]

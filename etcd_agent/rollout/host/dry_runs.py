@@ -7,9 +7,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from etcd_agent.apply.bundles.refusals import Refusals
 from etcd_agent.errors import AgentError, ProbeError
 from etcd_agent.model.gate import ApplyStep
+from etcd_agent.model.refusals import Refusals
 from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
 from etcd_agent.rollout.host.known_versions import KnownVersions
@@ -59,7 +59,7 @@ class PartTester:
         self._due_at: dict[tuple[str, int], float] = {}
 
     def refused(self, wanted: HostVersion, new: Sequence[Write], error: AgentError) -> Holds:
-        """Return the parts of the ``new`` writes for which the wanted bundle is refused, each with its cause."""
+        """Return the parts of the ``new`` writes for which the wanted bundle is refused, with the causes."""
         keys = self._versions.log.keys(wanted.patterns)
         search = _Search(Log(tuple(new)), keys, wanted.resource)
         dry_run = partial(self._without_held, new, probes=isinstance(error, ProbeError))
@@ -78,7 +78,7 @@ class PartTester:
         return self._test([write for write in carried if write not in new or write in free], probes=probes)
 
     def _refused_write(self, new: Sequence[Write]) -> tuple[int, ...]:
-        """Return the revision of the newest write without which the candidate passes, so that advice is exact."""
+        """Return the revision of the newest write without which the candidate passes, for exact advice."""
         for write in reversed(new) if 1 < len(new) <= _MOST_WRITES else ():
             log = Log(tuple(new)).holding([HeldPart(changes=(write,))])
             if self._without_held(new, log, probes=False) is None:

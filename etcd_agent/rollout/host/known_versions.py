@@ -21,7 +21,14 @@ from etcd_agent.rollout.host.log_copy import LogCopy
 from etcd_agent.rollout.host.version_file import VersionFile
 from etcd_agent.store.apis import is_of_v2, is_same_cluster
 from etcd_fleet.protocol.codes import ApplyKind
-from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, keys_with_other_values, revisions_of
+from etcd_fleet.protocol.entries import (
+    Entries,
+    Entry,
+    Revisions,
+    differing_keys,
+    keys_with_other_values,
+    revisions_of,
+)
 from etcd_fleet.protocol.group_log import GroupLog, Write
 from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.parts import keys_by_part
@@ -78,7 +85,7 @@ class KnownVersions:
     def read_log(self, member: str) -> None:
         """Read the log anew, with the bases of the subtrees that the host's templates read.
 
-        Raises StoreError if another cluster answers, whose records the guard against a replaced store would pass.
+        Raises StoreError if another cluster answers, which the guard against a replaced store cannot see.
         """
         roots = {root for name in self._known_templates for root in self._resource_with(name).ranges}
         self.copy.read(member, roots)
@@ -111,7 +118,7 @@ class KnownVersions:
         return {key: at for key, at in keys.items() if not is_urgent(key, named)} if named else keys
 
     def _compare_with_log(self) -> None:
-        """Set ``is_logged``. A key with a lease that the log has as a setting is not urgent in any version."""
+        """Set ``is_logged``. A key with a lease that the log has as a setting is urgent in no version."""
         newest, saved = self.newest, self.saved
         logged, trigger = self._logged(newest.resource), trigger_key(newest.resource)
         leased = (key for key, entry in newest.entries.items() if entry.leased and key in logged)
@@ -164,11 +171,11 @@ class KnownVersions:
     @property
     def latest_retry(self) -> int:
         """The revision of the latest request to retry a write of the candidate."""
-        return max((write.retried for write in self.log.carried), default=0)
+        return max((self.log.retried, *(write.retried for write in self.log.carried)))
 
     def own(self, writes: Iterable[Write]) -> list[Write]:
         """Return those of the writes that change keys or templates of this host."""
-        roots, name = self.newest.resource.ranges, shaping_name(self.newest.template)
+        roots, name = frozenset(self.newest.resource.ranges), shaping_name(self.newest.template)
         return [write for write in writes if write.is_read_with(roots) or name in write.templates]
 
     def _is_ahead(self) -> bool:
@@ -184,16 +191,18 @@ class KnownVersions:
         if self.is_logged or newest.revision <= revision or not newest.expects_urgent_keys:
             self._urgent = newest
             return
-        if earlier is None or earlier.revision < revision:
-            if (entries := self.copy.history(newest.resource.ranges, revision)) is not None:
-                earlier = replace(newest, entries=entries, revision=revision, seen=revisions_of(entries))
+        is_stale = earlier is None or earlier.revision < revision
+        if is_stale and (entries := self.copy.history(newest.resource.ranges, revision)) is not None:
+            earlier = replace(newest, entries=entries, revision=revision, seen=revisions_of(entries))
         self._urgent = self.with_present_urgent_keys(self._with_present_settings(earlier or newest))
 
     def version_with(self, included: Collection[Write]) -> HostVersion | None:
         """Return the stable bundle with these pending writes and the urgent keys; None if a value is gone."""
         log, newest, urgent = self.log, self.newest, self._urgent or self.newest
         resource = self._resource_with(
-            log.templates_for(self._known_templates, self.saved.stable_templates or self.saved.templates, included)
+            log.templates_for(
+                self._known_templates, self.saved.stable_templates or self.saved.templates, included
+            )
         )
         wanted, present = self._logged(resource), dict(urgent.entries)
         if resource.ranges != newest.resource.ranges:  # The agent follows only the keys of the deployed file.
@@ -226,7 +235,7 @@ class KnownVersions:
         )
 
     def with_unlogged_writes(self) -> HostVersion | None:
-        """Return the running version with the writes that the log lacks; None if one of them may end a hold."""
+        """Return the running version with the writes that the log lacks; None if one may end a hold."""
         newest, running = self.newest, self.running()
         keys = differing_keys(revisions_of(newest.staged), self._logged(newest.resource))
         patterns, held = newest.patterns, keys_of(self.log.whole_holds)

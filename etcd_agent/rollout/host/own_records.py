@@ -308,7 +308,9 @@ class OwnRecords:
             self.note_health(failing=None, repaired=(), error="")
             self.withdraw_request(new_ticket=self.attempt is None)
         self._wanted, self._withdrawn = wanted, log.withdrawn
-        number = newest.revision if versions.is_v2 else log.number if versions.is_covered and is_deployed else 0
+        number = (
+            newest.revision if versions.is_v2 else log.number if versions.is_covered and is_deployed else 0
+        )
         self._due = number if versions.is_v2 else log.due_for(newest.resource.ranges, templates[0])
         self.note(bundle=number, templates=templates, hidden=tuple(hidden[:_MOST_HIDDEN]))
         self.note_running(versions)

@@ -85,12 +85,13 @@ class RecordPublisher:
             self._may_have_failure = False
         records.unwritten_failure, self.is_urgent = None, False
         if self.has_new_status:
+            are_keys_new = self._status is None or self._status.subtrees != records.status.subtrees
             self._status, self._files_hash, self._answered_refresh = (
                 records.status,
                 files_hash,
                 records.guidance.refresh,
             )
-            self._pace.note_written(self._news, now)
+            self._pace.note_written(self._news, now, names_other_keys=are_keys_new)
         self.mark_exposure_written()
 
     def mark_exposure_written(self) -> None:

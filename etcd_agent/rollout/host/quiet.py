@@ -72,8 +72,9 @@ class StatusPace:
             return -math.inf
         return self._written_at + _PERIOD_S
 
-    def note_written(self, news: News, now: float) -> None:
-        """Count a written status."""
+    def note_written(self, news: News, now: float, *, names_other_keys: bool = True) -> None:
+        """Count a written status. One that only names a newer bundle belongs to a write counted before."""
         if news in (News.ROUTINE, News.UNDECIDED):
-            self._in_a_row = self._in_a_row + 1 if now - self._written_at < 2 * _PERIOD_S else 1
+            is_recent = now - self._written_at < 2 * _PERIOD_S
+            self._in_a_row = (self._in_a_row if is_recent else 0) + names_other_keys
             self._written_at = now

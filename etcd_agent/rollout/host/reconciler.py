@@ -173,9 +173,9 @@ class Reconciler:
             kind = ApplyKind.CHANGE
             result = self.runner.apply(kind, wanted, force=True, only_bakes=True)
         # The urgent keys were to come with this step, so the files that stay may lack them.
-        if has_kind(result, ROLLED_BACK) or (had_grant and failure_text(result, wanted.resource)):
-            if versions.lacks_urgent_keys() and (running := versions.running()):
-                self.runner.apply(ApplyKind.URGENT, running)
+        has_failed = has_kind(result, ROLLED_BACK) or (had_grant and failure_text(result, wanted.resource))
+        if has_failed and versions.lacks_urgent_keys() and (running := versions.running()):
+            self.runner.apply(ApplyKind.URGENT, running)
         if not has_kind(result, WRITTEN) and records.attempt is None:
             records.conclude(versions, kind, result, self.parts.blamed_for(wanted, result, kind))
             self.is_at_base = kind is ApplyKind.CHANGE and records.status.state != HostState.DONE
@@ -232,7 +232,11 @@ class Reconciler:
         Only a host that has seen such writes before spends a rendering on this question.
         """
         versions, status = self._versions, self._records.status
-        if not status.is_quiet or status.state != HostState.DONE or (version := versions.with_unlogged_writes()) is None:
+        if (
+            not status.is_quiet
+            or status.state != HostState.DONE
+            or (version := versions.with_unlogged_writes()) is None
+        ):
             return False
         step = ApplyStep(*versions.inputs_for(version, is_untested=True), ApplyKind.CHANGE, only_renders=True)
         result = self.runner.run(step)

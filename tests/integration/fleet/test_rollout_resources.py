@@ -6,6 +6,7 @@ import signal
 from contextlib import ExitStack
 
 import pytest
+from etcd_fleet.state.last_good import LastGoodStore
 
 from etcd_agent.disk.locks import is_locked
 from etcd_client import Client, changeset
@@ -16,7 +17,6 @@ from etcd_fleet.operator.restore_keys import keys_to_put_back
 from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.operator.undo import plan_undo, request_undo
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.state.last_good import LastGoodStore
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.servers import start_server

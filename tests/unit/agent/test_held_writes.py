@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import click
 import pytest
 
@@ -11,8 +9,6 @@ from etcd_agent.model.settings import Report
 from etcd_fleet.operator.doubts import find_doubts
 from etcd_fleet.operator.following import ChangeFollower, Outcome
 from etcd_fleet.operator.undone import held_warnings
-from etcd_fleet.operator.waiting import Patience
-from etcd_fleet.protocol.records import Change
 from tests.properties.fleet_host import PATHS
 from tests.properties.fleet_parts import Parts
 from tests.properties.fleet_world import World
@@ -85,5 +81,3 @@ def test_a_transaction_is_one_problem() -> None:
     world.settle(8)
     world.expect(world.write(c="good"), "a good change waits behind a mistake")
     assert world.status().count("is held") == 1 and "b is held (/app/a, /app/b" in world.status()
-
-

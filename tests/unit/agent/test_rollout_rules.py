@@ -24,8 +24,8 @@ from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitReason
 from etcd_fleet.protocol.entries import Entry
-from etcd_fleet.protocol.paths import host_key, resource_key
 from etcd_fleet.protocol.group_log import GroupLog, Write
+from etcd_fleet.protocol.paths import host_key, resource_key
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
     PROTOCOL,
@@ -741,9 +741,7 @@ def test_a_refusal_before_any_test_is_not_answered_with_promote():
     disk.current, disk.files, disk.is_held_by_hand = before[first.name], before[first.name].files, True
     first.wake("app")
     world.settle()
-    assert (
-        world.operator.rollout().state == RolloutPhase.HALTED and " undo " in world.operator.rollout().next
-    )
+    assert world.operator.rollout().state == RolloutPhase.HALTED and " undo " in world.operator.rollout().next
 
 
 def test_the_status_names_a_host_of_the_group_whose_agent_has_stopped():

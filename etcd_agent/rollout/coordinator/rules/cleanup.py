@@ -83,9 +83,9 @@ def delete_outdated_records(decision: Decision) -> None:
         decision.clear_exposures(stored.exposures.keys() - stored.statuses.keys())
     elif decision.progress.reason_code == Reason.STAGE_FULL:
         decision.clear_exposures(filter(partial(_is_out_of_rollout, decision), stored.exposures))
-    for key in stored.earlier_records:  # ``migration.py`` has taken them into the log.
-        if decision.log.number:
-            decision.delete(key)
+    # They are migrated, but an old agent that returns needs them to keep held writes out.
+    for key in () if decision.log.holds else stored.earlier_records:
+        decision.delete(key)
     if decision.has_begun_rollout:
         _delete_unused_key_lists(decision)
 

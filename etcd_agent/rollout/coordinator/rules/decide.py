@@ -24,20 +24,20 @@ from etcd_agent.rollout.coordinator.rules import (
 from etcd_agent.rollout.coordinator.rules.advance import advance
 from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext
 from etcd_fleet.protocol.policy import stages_of
+from etcd_fleet.protocol.template_names import shaping_name
 from etcd_fleet.state.group import Group
 
 
 def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     """Apply all rules to one resource, and return the writes and grants that follow from them."""
     decision = Decision(group, resource, context)
-    if group.awaits_upgrade:
+    if group.awaits_upgrade or context.is_migrating or _number_earlier_rollout(decision):
         grants.answer_during_upgrade(decision)
         decision.put_log()
         guidance.guide_members(decision)
         return decision
     for member, exposure in decision.observed.exposures.items() - decision.stored.exposures.items():
         decision.put_exposure(member, exposure)  # The resource was renamed.
-    _number_earlier_rollout(decision)
     _record_settings(decision)
     candidates.log_deployments(decision)
     if not decision.progress.may_be_cancelled:  # That would make undone transactions stable again.
@@ -70,13 +70,21 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     return decision
 
 
-def _number_earlier_rollout(decision: Decision) -> None:
-    """Tie an open rollout of an earlier release, and the tests of its hosts, to the migrated candidate."""
-    progress, bundle = decision.progress, decision.log.candidate
-    if progress.is_open and not progress.bundle and bundle and not progress.is_undone:
-        decision.progress = replace(progress, bundle=bundle)
-        for member, exposure in decision.stored.exposures.items():
-            decision.put_exposure(member, replace(exposure, bundle=bundle))
+def _number_earlier_rollout(decision: Decision) -> bool:
+    """Tie an earlier release's open rollout to the migrated candidate. Returns whether it did."""
+    progress, log = decision.progress, decision.log
+    if not progress.is_open or progress.bundle or progress.is_undone or not log.candidate:
+        return False
+    for member, exposure in decision.stored.exposures.items():
+        decision.put_exposure(member, replace(exposure, bundle=log.candidate))
+    blamed = [change for part in progress.blamed for change in part.changes]
+    revisions = tuple(write.revision for write in blamed or log.carried)
+    for host, failure in decision.stored.failures.items():
+        named = replace(failure, writes=revisions, template=shaping_name(failure.template))
+        decision.put(decision.paths.failure(decision.resource, host), replace(named, bundle=log.candidate))
+    decision.progress = replace(progress, bundle=log.candidate)
+    decision.put_progress()
+    return True
 
 
 def _record_settings(decision: Decision) -> None:

@@ -56,6 +56,8 @@ class DecisionContext:
     """The requests to retry stopped writes: a key of each, with the revision of the request."""
     rested_s: float
     """For how long the coordinator has logged no write."""
+    is_migrating: bool = False
+    """The stored log lacks what an earlier release has decided, so no rule may go by it."""
 
 
 class Decision:
@@ -108,8 +110,8 @@ class Decision:
 
     @property
     def next_number(self) -> int:
-        """The number that the log gets if this decision changes it, and so that of each bundle that it cuts."""
-        return self.stored.log.number + 1
+        """The number that the log gets if this decision changes it, and that of each bundle it cuts."""
+        return self.context.log.number + 1
 
     @property
     def base(self) -> dict[str, int]:

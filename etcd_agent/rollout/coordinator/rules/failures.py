@@ -36,7 +36,7 @@ def update_failures_and_halt(decision: Decision) -> None:
 
 
 def _sort_out_failures(decision: Decision) -> None:
-    """Keep the failures with files that hosts are still asked to run, or that are undone; delete the others."""
+    """Keep the failures with files that hosts are still to run, or that are undone. Delete the rest."""
     observed, log, progress = decision.observed, decision.log, decision.progress
     members = {observed.host_of(member): member for member in observed.up_to_date}
     for host, failure in decision.stored.failures.items():

@@ -10,7 +10,7 @@ from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.records import MOST_NAMES, Guidance
 
 _BATCH_S = 90.0
-"""Quiet members report once a minute while a program writes. After this time without a write, they are asked."""
+"""Quiet members report each minute while a program writes. They are asked when it rests for this time."""
 
 
 def guide_members(decision: Decision) -> None:

@@ -50,7 +50,9 @@ def stop(
 def stop_failed(decision: Decision, failures: Sequence[HostFailure]) -> None:
     """Stop the pending writes that were new to hosts which have rolled back, and ask for the undo if due."""
     # A host that has got the writes one by one, and has kept some, clears those for the other hosts too.
-    narrowest = (it for it in failures if not any(set() < set(each.writes) < set(it.writes) for each in failures))
+    narrowest = (
+        it for it in failures if not any(set() < set(each.writes) < set(it.writes) for each in failures)
+    )
     for failure in narrowest if decision.log.stable else ():
         common = HeldPart(cause=failure.error, host=failure.host, is_among_others=True)
         stop(decision, list(filter(failure.names, decision.log.pending)), common, failure.parts)
@@ -151,6 +153,8 @@ def release(decision: Decision) -> None:
     log, stored, paths = decision.log, decision.stored, decision.paths
     if stored.release is not None:
         decision.delete(paths.release(decision.resource), is_guarded=True)
+    if not log.stable and decision.group.revision_of(paths.retry) > log.retried:
+        decision.change_log(retried=decision.group.revision_of(paths.retry))
     requests = within(decision.context.retries, decision.bases)
     unasked = bundles.retry(replace(log.log, holds=log.holds), requests).holds if requests else log.holds
     retried = [part for part in log.holds if part not in unasked or _is_retried(decision, part)]
@@ -181,8 +185,16 @@ def retry(decision: Decision, parts: Collection[HeldPart]) -> None:
     for host, failure in decision.stored.failures.items():
         if any(map(failure.names, own)):
             decision.delete(decision.paths.failure(decision.resource, host), is_guarded=True)
-    if any(write.bundle for write in own):
+    if any(write.bundle for write in own) and not is_corrected(decision):
         decision.progress = replace(decision.progress.resumed(), bundle=decision.next_number)
+
+
+def is_corrected(decision: Decision) -> bool:
+    """Whether a key of the rollout has a newer write, which gets a rollout of its own even beside a retry."""
+    progress = decision.progress
+    listed = {change.revision for change in progress.changes}
+    newer = (it for it in decision.log.pending if it.revision > max(listed, default=progress.revision))
+    return any(not set(write.keys).isdisjoint(progress.keys) for write in newer)
 
 
 def _is_retried(decision: Decision, part: HeldPart) -> bool:

@@ -1,7 +1,7 @@
 """The coordinator's side of an undo: it makes writes pending again, stops them, and sends all hosts back.
 
-The rollout stays open while its writes are stopped. It ends when they are corrected or another write goes out,
-and begins again when an operator retries it.
+The rollout stays open while its writes are stopped. It ends when they are corrected or another write goes
+out, and begins again when an operator retries it.
 """
 
 from __future__ import annotations
@@ -137,11 +137,14 @@ def send_members_back(decision: Decision) -> None:
         dead=observed.some_hosts(observed.exposed_dead),
     )
     cause = f"undone by {request.by}"
-    if failure := next(iter(decision.failures.values()), None):
-        cause += f", because {failure.host} rolled it back: {failure.error}"
+    held = (part for part in decision.log.holds if part.rollout == progress.number and part.host)
+    rollbacks = [(it.host, it.error) for it in decision.failures.values()]
+    failure = next(iter(rollbacks or [(it.host, it.cause) for it in held if it.is_stopped]), None)
+    if failure:
+        cause += f", because {failure[0]} rolled it back: {failure[1]}"
     elif request.cause:
         cause += f", because of {request.cause}"
-    first = f"{failure.host}: {failure.error}" if failure else cause
+    first = ": ".join(failure) if failure else cause
     decision.progress = replace(decision.progress, cause=progress.cause or first)
     stuck = _stuck(decision, away)
     if returning := away - stuck:
@@ -244,10 +247,13 @@ def end_if_over(decision: Decision) -> bool:
         return False
     away = _members_not_back(decision)
     held = [part for part in decision.log.holds if part.rollout == progress.number]
-    if request is None:  # ``rollout resume --retry`` has deleted it.
+    if request is None:  # A retry has deleted it.
         decision.clear_exposures(observed.exposures.keys() - away)
         stops.retry(decision, held)
-        decision.progress = replace(progress.resumed(), bundle=decision.next_number)
+        if stops.is_corrected(decision):
+            decision.end_rollout(RolloutResult.UNDONE, Reason.UNDONE, progress.reason)
+        else:
+            decision.progress = replace(progress.resumed(), bundle=decision.next_number)
         candidates.cut(decision)
         return True
     is_starting = any(status.state == HostState.STARTING for status in observed.statuses.values())
