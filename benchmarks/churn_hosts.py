@@ -67,7 +67,6 @@ class ScheduledHost(MemoryHost):
     def changed(self) -> None:
         """Note that keys have changed."""
         self._scheduler.changed(self._resource, time.monotonic())
-        self._gate.notice(self._resource)
 
     def turn(self, pool: ThreadPoolExecutor, latest: Callable[[], Snapshot]) -> None:
         """Start a pass if it is due."""

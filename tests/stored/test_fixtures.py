@@ -179,12 +179,21 @@ def mark_members_as_upgraded(url: str) -> None:
             client.put(kv.key, json.dumps(json.loads(kv.value) | {"protocol": PROTOCOL}), lease=kv.lease)
 
 
+def drop_hashes_of_versions(status: Any) -> None:
+    """Up to 0.7.0 a hash has named a version. The commands know only the bundles of upgraded agents."""
+    for record in (status["halt"], *status.get("failures", ())):
+        record.pop("change", None)
+    for rollout in status.get("rollouts", ()):
+        rollout.pop("versions", None)
+
+
 @pytest.mark.parametrize("name", RELEASES)
 def test_the_state_of_an_agent_and_the_keys_of_its_fleet(tmp_path: Path, name: str) -> None:
     expected = unpack(name, tmp_path)["agent"]
     with LiveServer(tmp_path, name="fleet") as server:
         agent = Agent(PROGRAMS, tmp_path / "agent", server.url)
         mark_members_as_upgraded(server.url)
+        drop_hashes_of_versions(expected["rollout status"])
         assert with_the_fields_of(expected, agent.views()) == expected
         reloads = (agent.folder / "reloads").read_text()
         agent.run("once", "steady")

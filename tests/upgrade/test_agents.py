@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import signal
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_agent.disk.locks import is_locked
 from etcd_client import Client
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
@@ -18,7 +20,7 @@ from tests.stored import holds
 from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.packing import unpack
-from tests.stored.stops import MEMBERS, Stops
+from tests.stored.stops import Stops
 from tests.upgrade.__main__ import LATEST
 from tests.waiting import WAIT_S, wait_until
 
@@ -43,19 +45,39 @@ class Group:
         for name in self.fleet.names[:3]:
             self.start_old(name)
         self.await_files("first pg1", "first pg1", "first pg1", "")
-        older_ctl = [f"{earlier[0]}ctl", "--endpoints", self.server.url, "rollout", "status", "web", "--wait"]
-        wait_until(lambda: subprocess.call(older_ctl, timeout=WAIT_S) == 0, "the first rollout")
+        self._old_ctl = [f"{earlier[0]}ctl", "--endpoints", self.server.url]
+        wait_until(lambda: self.old_ctl("rollout status web --wait") == 0, "the first rollout")
 
     def start_old(self, name):
         process = subprocess.Popen([self._program, "--config", self.fleet.config(name), "run"])
         self._old[name] = self._stack.enter_context(process)
         self._stack.callback(process.terminate)
 
-    def upgrade(self, name):
-        self._old[name].terminate()
-        self._old.pop(name).wait(WAIT_S)
+    def stop(self, name):
+        if name in self._old:
+            self._old[name].terminate()
+            self._old.pop(name).wait(WAIT_S)
+        else:
+            self.fleet.signal(name, signal.SIGTERM)
+            wait_until(lambda: not is_locked(str(self.fleet.folder / name / "state")), "the end of the agent")
+
+    def upgrade(self, name, version="last good"):
+        self.stop(name)
         self.fleet.start(name)
-        wait_until(lambda: "last good" in self.versions_of(name), f"{name} as a member")
+        wait_until(lambda: version in self.versions_of(name), f"{name} as a member")
+
+    def go_back(self, name):
+        self.stop(name)
+        self.start_old(name)
+
+    def deploy_to_old(self, template):
+        for name, process in self._old.items():
+            (self.fleet.folder / name / "templates/app.j2").write_text(template)
+            process.send_signal(signal.SIGHUP)
+
+    def old_ctl(self, line):
+        """Return the exit status of a command of the earlier release."""
+        return subprocess.call([*self._old_ctl, *shlex.split(line)], timeout=WAIT_S)
 
     def versions_of(self, name):
         lines = self.ctl("rollout status web").stdout.splitlines()
@@ -125,15 +147,96 @@ def test_old_agents_that_join_after_the_upgrade_hold_nobody_up(group):
     assert [group.fleet.content(name) for name in group.fleet.names] == [*["second pg1"] * 3, "first pg1"]
 
 
-def test_stopped_values_stay_stopped_after_going_back(earlier, tmp_path):
+def test_rollouts_of_the_earlier_release_can_be_undone(group):
+    for value in ("second", "third"):
+        assert group.old_ctl(f"put /app/value {value} --wait") == 0
+    wait_until(lambda: group.old_ctl("rollout status web --wait") == 0, "the end of the rollout")
+    assert group.ctl(f"compaction {group.client.range('/app').revision}").returncode == 0
+    for name in group.fleet.names[:3]:
+        group.upgrade(name)
+    assert group.ctl("rollout history web").stdout.count("completed") == 3
+    done = group.ctl("rollout undo web --to 1 --no-keys --yes")
+    assert done.returncode == 0, done.stdout + done.stderr
+    group.await_files(*["first pg1"] * 3, "")
+
+
+def test_a_stopped_value_stays_out_on_a_host_that_returns_alone_with_the_earlier_release(group):
+    assert group.old_ctl("put /app/value BAD --wait") != 0
+    group.stop("h02")
+    reloads = group.fleet.events
+    for name in ("h00", "h01"):
+        group.upgrade(name)
+    group.lead("pg2")
+    group.await_files("first pg2", "first pg2", "first pg1", "")
+    assert group.ctl("put /app/other value --wait --allow-stopped").returncode == 0
+    for name in ("h00", "h01"):
+        group.stop(name)
+
+    group.start_old("h02")
+    group.await_files("first pg2", "first pg2", "first pg2", "")
+    group.fleet.start("h00", "h01", "h03")
+    group.upgrade("h02")
+    group.await_files(*["first pg2"] * 4)
+    assert group.ctl("rollout status web").returncode == 6
+    started = [name for kind, name in group.fleet.events[len(reloads) :] if kind == "start"]
+    assert sorted(started) == group.fleet.names, "each host has loaded only the failover"
+
+
+@pytest.mark.parametrize("word", ["BAD", "unwanted"])
+def test_a_template_that_was_rolled_back_or_undone_stays_out(group, word):
+    group.deploy_to_old(f"{word} {TEMPLATE}")
+    if word == "unwanted":
+        group.await_files(*["unwanted first pg1"] * 3, "")
+        wait_until(lambda: group.old_ctl("rollout status web --wait") == 0, "the end of the rollout")
+        group.old_ctl("rollout undo web --no-keys --yes")
+    wait_until(lambda: group.old_ctl("rollout status web") == 6, "the stop")
+    group.await_files(*["first pg1"] * 3, "")
+    reloads = group.fleet.events
+    for name in group.fleet.names[:3]:
+        group.upgrade(name, version="version")
+    assert group.ctl("put /app/value second --wait").returncode == 0
+    group.await_files(*["second pg1"] * 3, "")
+    assert len(group.fleet.events) == len(reloads) + 2 * 3, "each host has loaded only the later write"
+    assert group.ctl("rollout status web").returncode == 6
+
+
+def test_going_back_as_the_manual_says_and_upgrading_again(group):
+    names = group.fleet.names[:3]
+    for name in names:
+        group.upgrade(name)
+    assert group.ctl("put /app/value second --wait").returncode == 0
+    assert group.ctl("put /app/value BAD --wait").returncode != 0
+    assert group.ctl("rollout undo web --keys --yes").returncode == 0
+    wait_until(lambda: group.ctl("rollout status web").returncode == 0, "the end of all holds")
+
+    reloads = group.fleet.events
+    for name in names:
+        group.go_back(name)
+    assert group.old_ctl("del /_agents/rollout/web/protocol") == 0
+    wait_until(lambda: group.old_ctl("rollout status web --wait") == 0, "the earlier release")
+    group.await_files(*["second pg1"] * 3, "")
+    assert group.fleet.events == reloads, "going back reloads no service"
+    assert group.old_ctl("put /app/value third --wait") == 0
+    assert group.fleet.events[len(reloads)] == ("start", group.fleet.canary)
+    assert group.old_ctl("put /app/value BAD --wait") != 0
+    group.await_files(*["third pg1"] * 3, "")
+
+    reloads = group.fleet.events
+    for name in names:
+        group.upgrade(name)
+    group.fleet.start("h03")
+    group.await_files(*["third pg1"] * 4)
+    assert {name for _, name in group.fleet.events[len(reloads) :]} <= {"h03"}
+    assert group.ctl("rollout status web").returncode == 6
+    assert group.ctl("put /app/value fourth --wait").returncode == 0
+    group.await_files(*["fourth pg1"] * 4)
+
+
+def test_a_host_without_a_group_keeps_a_value_stopped_after_going_back(earlier, tmp_path):
     unpack(LATEST, tmp_path)
     with LiveServer(tmp_path, name="stops") as server:
         for programs, blog in ((PROGRAMS, "upgraded"), (Path(earlier[0]).parent, "back")):
             stops = Stops(programs, tmp_path, server.url)
-            with stops.running():
-                wait_until(lambda: stops.ctl("rollout", "status", "web") == 6, "the held parts")  # noqa: B023
-                assert stops.move("parts", "blog", blog, "--wait") == 0
-            assert [stops.servers(host) for host in MEMBERS] == [[blog, "good", "good"]] * 2
             stops.move("lone", "blog", blog)
             stops.hosts["lone"].call("once")
             assert stops.servers("lone") == [blog, "good", "good"]

@@ -168,7 +168,7 @@ class Migration:
         return replace(log, revision=revision, writes=(*log.writes, *pending), holds=tuple(holds))
 
     def _deployed_templates(self, targets: Iterable[_Version]) -> set[str]:
-        """Return the open rollout's templates: the hashes of their texts, and the names that hosts have tried."""
+        """Return the open rollout's templates, as hashes of their texts and as the names on its hosts."""
         if not self._open.templates:
             return set()
         keys = (self._paths.exposure(self._resource, member) for member in self._state.exposures)
@@ -186,7 +186,7 @@ class Migration:
         told: Iterable[Change],
         at: int,
     ) -> list[Write]:
-        """Divide changes into the transactions that a record has ``told`` of. ``at`` dates the other deletions."""
+        """Divide changes into the transactions that records have ``told`` of. ``at`` dates the rest."""
         last = {key: change for change in told for key in change.keys}
         trigger, writes = self.readers.trigger, dict[int, Write]()
         for key, revision in changed.items():
@@ -236,7 +236,7 @@ class Migration:
 
 
 def _with_holds_of(stored: GroupLog, log: GroupLog, staged: Revisions) -> GroupLog:
-    """Keep the holds of a log that an earlier release could not read, unless their keys have changed since."""
+    """Keep the holds of a log that an earlier release has ignored, unless their keys have changed."""
     kept = [
         replace(write, bundle=0)
         for write in stored.pending

@@ -136,9 +136,10 @@ def test_there_and_back_again(hosts):
     assert_as_safe_as_new(member)
 
     before = seen()
-    install, restart = blocks_of("Going back")
+    examine, install, restart, unmark = blocks_of("Going back")
+    follow(member, examine)
     follow(other, install)
-    follow(member, install + restart)
+    follow(member, install + restart + unmark)
     settle(member, other)
     assert member.shell("etcd-py --version; etcd-py-agent --version").count(RELEASE) == 2
     assert seen() == before
