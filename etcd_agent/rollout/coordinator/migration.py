@@ -104,15 +104,15 @@ class Migration:
     def log_and_bases(self, stored: GroupLog) -> tuple[GroupLog, dict[str, Base]]:
         """Return the log that replaces the ``stored`` one, and its bases."""
         base, writes = self._completed_rollouts(first=stored.number + 1)
-        number = max([stored.number, *(write.stable for write in writes)]) + 1
+        stable = max([stored.number, *(write.stable for write in writes)]) + 1
         log = GroupLog(
-            number=number - 1,
+            number=stable,  # It is stored with the next number, which is that of the candidate.
             revision=max((version.revision for version in self._last.values()), default=0),
-            stable=number if self._last else 0,
-            candidate=number if self._open.number and not self._open.is_undone else 0,
+            stable=stable if self._last else 0,
+            candidate=stable + 1 if self._open.number and not self._open.is_undone else 0,
             writes=tuple(writes),
             patterns=stored.patterns,
-            withdrawn=number,
+            withdrawn=stable + 1,
         )
         if log.stable:  # Otherwise the first rollout has not ended, and carries all keys.
             log = self._with_pending_writes(log, log.staged(base))
