@@ -111,6 +111,8 @@ class FleetGate:
             self._sleep,
         )
         with self._lock:
+            if has_keys and not self._member.written_revision and self._coordinator is None:
+                self._depose_old_coordinator()
             outcome = self._member.begin_pass(resource).run_pass(resource, snapshot, agent, force)
         with self._lock, suppress(EtcdError):  # The next tick repeats the writes.
             if has_keys or self._follow is not None:  # The host does not join before it has keys.
@@ -118,6 +120,12 @@ class FleetGate:
                 self._member.end_pass(resource.name)
         self._tick_needed.set()
         return outcome
+
+    def _depose_old_coordinator(self) -> None:
+        """Take over from an agent of an earlier release before it can misread this host's first status."""
+        with suppress(EtcdError):
+            if won := Coordinator.campaign(self._client, self._config, only_against_old=True):
+                self._coordinator = CoordinatorThread(self._client, won, time.time)
 
     def _unlocked(self, apply: Callable[[ApplyStep], PassResult], step: ApplyStep) -> PassResult:
         """Run a step without the lock, so that the leases are renewed and grants arrive meanwhile."""

@@ -261,7 +261,8 @@ def _describe_version(state: ResourceState, member: str) -> str:
         has_deployed = any(status.template in write.templates for write in writes_run_by(state, member))
         names = status.templates[:1] if has_deployed else status.templates[-1:]
         return ", templates ".join([f"revision {revision_run_by(state, member)}", *map(text_hash, names)])
-    if len(status.templates) == 1 and any(status.template in write.templates for write in state.log.pending):
+    pending = {text_hash(name) for write in state.log.pending for name in write.templates}
+    if len(status.templates) == 1 and text_hash(status.template) in pending:
         return "last good keys with the newer templates"  # A new host has no others.
     return "last good"
 

@@ -121,7 +121,9 @@ class MemoryStore:
     def _keys_at(self, revision):
         count = bisect_right(self.history, revision, key=lambda event: event.kv.mod_revision)
         if count not in self._past:
-            keys = {each.kv.key: each.kv if each.kind is EventKind.PUT else None for each in self.history[:count]}
+            keys = {
+                each.kv.key: each.kv if each.kind is EventKind.PUT else None for each in self.history[:count]
+            }
             self._past[count] = keys, sorted(keys)
         return self._past[count]
 

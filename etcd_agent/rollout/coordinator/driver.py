@@ -7,6 +7,7 @@ coordinator that has lost its place changes nothing, and each host learns of tha
 from __future__ import annotations
 
 import math
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -43,7 +44,7 @@ from etcd_fleet.state.batches import batches
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.policies import policy_in
 from etcd_fleet.state.retries import read_retries
-from etcd_fleet.state.values import ValueStore
+from etcd_fleet.state.values import ValueStore, read_subtrees
 
 _TTL_S = 10
 _CANARY_REPORTS_S = 1.0
@@ -101,11 +102,13 @@ class Coordinator:
         self.read_group()
 
     @classmethod
-    def campaign(cls, client: Client, config: AgentConfig) -> Coordinator | None:
+    def campaign(
+        cls, client: Client, config: AgentConfig, *, only_against_old: bool = False
+    ) -> Coordinator | None:
         """Become the coordinator if the group has none, or an old one. Returns None otherwise."""
         key = Paths(config.rollout.prefix, config.rollout.group).coordinator
         incumbent = client.get(key)
-        if incumbent is not None and load(Member, incumbent.value).protocol >= PROTOCOL:
+        if only_against_old if incumbent is None else load(Member, incumbent.value).protocol >= PROTOCOL:
             return None
         lease = client.lease(max(1, round(min(_TTL_S, config.rollout.lease_ttl_s, config.report.ttl_s))))
         try:
@@ -233,13 +236,23 @@ class Coordinator:
             log = reader.log
             reading.retries = read_retries(self._client, revision) if log.holds else {}
         except PermissionDenied as error:
-            text = f"{self._host} coordinates the group, and must read the keys of all its hosts"
-            return replace(state.log, error=f"{text}: {with_remedy(error)}"), state.bases
+            return replace(state.log, error=self._missing_permission(readers, error)), state.bases
         if any(len(pack(record)) > MOST_BYTES for record in (log, *reader.bases.values())):
             return replace(state.log, error="too many keys have changed at once; write fewer"), state.bases
         reading.causes = causes
         reading.logged_at = now if log.pending != state.log.pending else reading.logged_at
         return log, reader.bases
+
+    def _missing_permission(self, readers: Readers, error: PermissionDenied) -> str:
+        """Say which subtree the coordinator may not read, with the command that permits it."""
+        text = f"{self._host} coordinates the group, and must read the keys of all its hosts"
+        for root in sorted(readers.patterns):
+            try:
+                read_subtrees(self._client, [root], 0, keys_only=True)
+            except PermissionDenied:
+                grant = shlex.join(["role", "grant-permission", "ROLE", "read", "--prefix", f"{root}/"])
+                return f"{text}; for the role of each of its agents, run `etcd-pyctl {grant}`"
+        return f"{text}: {with_remedy(error)}"
 
     def _values(self, resource: str, copies_prefix: str) -> ValueStore:
         return ValueStore(self._client, self._paths, resource, copies_prefix)

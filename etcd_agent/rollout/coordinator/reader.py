@@ -204,7 +204,7 @@ class Copier:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._counts: dict[str, int] = {}
-        self._is_permitted = True
+        self._denied: set[str] = set()
 
     def copy(
         self,
@@ -217,19 +217,21 @@ class Copier:
         """Copy the values that ``before`` lacks, and all values of the ``roots``, whose bases are new."""
         old, named = set(_named(before)), sorted(set(_named(log)))
         new = by_root(dict.fromkeys(key for key, _ in set(named) - old), bases)
-        try:
-            for root in (root for root in bases if self._is_permitted and (new[root] or root in roots)):
-                count = self._counts.get(values.folder(root), 0) + 1
-                is_whole = root in roots or count > _MOST_COPIES
-                wanted = [*bases[root].keys.items(), *named] if is_whole else set(named) - old
+        for root in (root for root in bases if new[root] or root in roots):
+            if (folder := values.folder(root)) in self._denied:
+                continue
+            count = self._counts.get(folder, 0) + 1
+            is_whole = root in roots or count > _MOST_COPIES
+            wanted = [*bases[root].keys.items(), *named] if is_whole else set(named) - old
+            try:
                 present = read_subtrees(self._client, [root], 0) if is_whole else None
                 values.save(root, str(log.number), self._read(values, root, wanted, present or {}, log))
                 if is_whole:
                     values.delete_others(root, str(log.number))
-                self._counts[values.folder(root)] = 0 if is_whole else count
-        except PermissionDenied as error:
-            self._is_permitted = False
-            logger.warning("rollout: the last good keys end with a compaction: %s", with_remedy(error))
+            except PermissionDenied as error:
+                self._denied.add(folder)
+                logger.warning("rollout: the last good keys end with a compaction: %s", with_remedy(error))
+            self._counts[folder] = 0 if is_whole else count
 
     @staticmethod
     def _read(

@@ -18,7 +18,7 @@ from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
 from etcd_fleet.operator.held import plan_held_restore
 from etcd_fleet.operator.queries import read_group, read_history
 from etcd_fleet.operator.restore_keys import keys_to_put_back
-from etcd_fleet.operator.status import hosts_by_version, rollouts_of, warnings_of
+from etcd_fleet.operator.status import former_reports, hosts_by_version, rollouts_of, warnings_of
 from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.operator.waiting import GroupObserver
 from etcd_fleet.protocol.codec import dump, load
@@ -37,6 +37,7 @@ from etcd_fleet.protocol.records import (
     Version,
     load_halt,
 )
+from etcd_fleet.protocol.reports import HostReports
 from etcd_fleet.protocol.subtrees import KeySubtree, is_urgent, subtree_of, version_name
 from tests.properties import fleet_host
 from tests.properties.fleet_host import PATHS, Disk
@@ -747,7 +748,12 @@ def test_a_refusal_before_any_test_is_not_answered_with_promote():
 def test_the_status_names_a_host_of_the_group_whose_agent_has_stopped():
     world = group(hosts=2)
     world.hosts[1].stop()
-    warnings = warnings_of(world.operator.look()[0], {}, ["h1", "of another group"])
+    found, report = world.operator.look()[0], {"group": "web"}
+    hosts = [
+        HostReports("h1", None, {"app": report}),
+        HostReports("of another group", None, {"app": report | {"group": "other"}}),
+    ]
+    warnings = warnings_of(found, {}, [host for host, _ in former_reports(found, hosts)])
     assert [each.rpartition(": ")[2] for each in warnings] == ["h1"]
 
 

@@ -83,11 +83,20 @@ def delete_outdated_records(decision: Decision) -> None:
         decision.clear_exposures(stored.exposures.keys() - stored.statuses.keys())
     elif decision.progress.reason_code == Reason.STAGE_FULL:
         decision.clear_exposures(filter(partial(_is_out_of_rollout, decision), stored.exposures))
-    # They are migrated, but an old agent that returns needs them to keep held writes out.
-    for key in () if decision.log.holds else stored.earlier_records:
-        decision.delete(key)
+    _delete_earlier_records(decision)
     if decision.has_begun_rollout:
         _delete_unused_key_lists(decision)
+
+
+def _delete_earlier_records(decision: Decision) -> None:
+    """Delete what ``migration.py`` has read once a rollout has outdated it, for the sake of the way back.
+
+    An old agent that returns needs it for its first files, and to keep held writes out.
+    """
+    keys = decision.stored.earlier_records
+    written = max(map(decision.group.revision_of, keys), default=0)
+    for key in keys if decision.progress.ended_revision > written and not decision.log.holds else ():
+        decision.delete(key)
 
 
 def _has_retry_failed(decision: Decision) -> bool:

@@ -86,6 +86,8 @@ def _stop_undone(
         listed = [write for write in decision.log.pending if write.revision in revisions]
         stops.stop(decision, listed, HeldPart(cause=progress.cause or cause))
         return
+    if any(write.retried > progress.undo_revision for write in decision.log.pending):
+        return  # A person has asked for another try before the undo could begin.
     if is_further and request.cause:  # The crashes have gone on, so the writes undone first were innocent.
         stops.retry(decision, [part for part in decision.log.holds if part.rollout == progress.number])
     stops.stop_failed(
