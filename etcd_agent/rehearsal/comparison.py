@@ -7,10 +7,10 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from urllib.parse import unquote_to_bytes
 
-from etcd_agent.rehearsal import launch
+from etcd_agent.rehearsal import launch, real_files
 from etcd_agent.rehearsal.sites import SAMPLE, Answer, Request, listeners_by_name, request_for
-from etcd_agent.rehearsal.verdict import Change, declaration, described, word_for
-from etcd_common.expected_answers import NAME
+from etcd_agent.rehearsal.verdict import Change, Loss, declaration, described, word_for
+from etcd_common.expected_answers import NAME, Expectation
 
 _MOST_LINES = 40
 _MOST_NAMED = 3
@@ -29,13 +29,18 @@ def requests_of(change: Change, changed: Collection[str], samples: Collection[Re
     known = set(change.old.bypasses())
     bypasses = (each for each in change.new.bypasses() if each not in known)
     listeners = listeners_by_name([*change.new.requests, *change.old.requests])
-    declared = (request_for(listeners, *each.parts) for each in change.expected if not each.is_pattern)
+    declared = (request_for(listeners, *each.parts) for each in _promises(change))
     untouched = {each for each, file in change.old.requests.items() if file not in changed}
     derived = sorted(
         [*change.new.requests, *change.old.requests, *bypasses, *samples],
         key=lambda each: (each in untouched, len(each.path)),
     )
     return list(dict.fromkeys([*declared, *derived]))
+
+
+def _promises(change: Change) -> list[Expectation]:
+    """Return the lines whose URLs must give their answers. A pattern or a sample file only permits a loss."""
+    return [each for each in change.expected if not each.is_pattern and SAMPLE not in each.url]
 
 
 def _moved_samples(change: Change) -> dict[Request, tuple[str, str]]:
@@ -69,25 +74,30 @@ def rehearse(
     secret, so the report quotes it only if the ``public`` text has it too.
     ``other_advice`` replaces the advice to declare a loss.
     """
-    if change.old.program is None or change.new.program is None:
+    old_program, new_program = change.old.program, change.new.program
+    if old_program is None or new_program is None:
         raise launch.NoRehearsalError("the server runs in a container")
     samples = _moved_samples(change)
-    requests = requests_of(change, new, samples)
+    at_risk, unsearched = real_files.at_risk(change, samples, new)
+    named = {each: sample for each, sample in at_risk.items() if each not in change.old.requests}
+    change = replace(change, real_files=named)
+    requests = requests_of(change, new, [*samples, *named])
     if not requests:
         return Report(lines=tuple(_unasked(change, [], url_of)))
     listeners = listeners_by_name(change.old.requests)
-    program = replace(change.old.program(), sample_files=[file for file, _ in samples.values()])
+    program = replace(old_program(), sample_files=[file for file, _ in samples.values()])
     before = launch.answers(program, old, listeners, requests, served=None, start_s=start_s)
     served = [at for at, answer in enumerate(before) if answer.is_served]
     listeners, asked = listeners_by_name(change.new.requests), requests[: len(before)]
     after = before
     if new != old:  # Otherwise only the declarations have changed.
-        program = replace(change.new.program(), sample_files=[file for _, file in samples.values()])
+        program = replace(new_program(), sample_files=[file for _, file in samples.values()])
         after = launch.answers(program, new, listeners, asked, served=served, start_s=start_s)
     answers = dict(zip(requests, zip(before, after, strict=False), strict=False))
-    losses, differences = _compared(change, answers, url_of, public)
+    losses, differences = _compared(change, answers, samples, url_of, public)
     unmet = list(_unmet(change, answers))
     untried = [each for each in requests if not any(it.status for it in answers.get(each, ()))]
+    untried = [named.get(each, each) for each in (*untried, *unsearched)]
     lines = [*(f"! {text}" for text in [*losses, *unmet]), *(f"  {text}" for text in differences)]
     count = f"{len(losses) + len(differences)} of {len(answers)} requests get another answer"
     declarations = list(dict.fromkeys(losses.values()))[:_MOST_LINES]
@@ -105,21 +115,29 @@ def rehearse(
 def _compared(
     change: Change,
     answers: Mapping[Request, tuple[Answer, Answer]],
+    moved: Collection[Request],
     url_of: Callable[[Request], str],
     public: bytes,
 ) -> tuple[dict[str, str], list[str]]:
     """Return the text of each loss with the line that would declare it, and the other differences."""
-    losses, differences = {}, []
+    losses, differences, lost = {}, {}, set()
     for request, (before, after) in answers.items():
-        loss, url = change.undeclared_loss(request, before, after), url_of(request)
+        shown = change.real_files.get(request, request)
+        loss, url = change.undeclared_loss(request, before, after), url_of(shown)
         old, new = described(change.old, request, before), described(change.new, request, after, loss)
-        was, now = _particulars(request, before, after, public)
+        was, now = _particulars(shown, before, after, public)
+        is_moved = request in moved and 200 in (before.end, before.after_login) and old == new and not was
+        if is_moved:
+            now = " (another directory)"
+        elif loss is Loss.OF_STATUS and shown != request:
+            now += " (the new directory lacks a file of the old one)"
         text = f"{url}{' over IPv6' * (':' in request.listener.host)}: {old}{was} -> {new}{now}"
         if loss:
             losses[text] = declaration(url, before, after, loss)
-        elif (old != new or now) and SAMPLE not in request.path:
-            differences.append(text)
-    return losses, differences
+            lost.add(shown)
+        elif is_moved or ((old != new or now) and SAMPLE not in shown.path):
+            differences[shown] = text
+    return losses, [text for request, text in differences.items() if request not in lost]
 
 
 def _particulars(request: Request, before: Answer, after: Answer, public: bytes) -> tuple[str, str]:
@@ -146,7 +164,7 @@ def _particulars(request: Request, before: Answer, after: Answer, public: bytes)
 
 def _unmet(change: Change, answers: Mapping[Request, tuple[Answer, Answer]]) -> Iterator[str]:
     """Name each declared URL that gives the declared answer on none of its addresses."""
-    for line in change.expected:
+    for line in _promises(change):
         found = [after for request, (_, after) in answers.items() if request.url == line.url]
         if found and not any(change.meets(line, each) for each in found):
             yield f"{line.url}: {word_for(found[0].end)}, but {NAME}:{line.number} expects {line.answer}"

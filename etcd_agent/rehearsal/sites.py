@@ -89,7 +89,7 @@ class Answer(NamedTuple):
 
 
 class Match(enum.IntEnum):
-    """How a server chooses the site for a host name."""
+    """How a server chooses the site for a host name, or the location for a path."""
 
     DEFAULT = 0
     PATTERN = 1
@@ -147,6 +147,15 @@ class Sites:
     """Returns a request for a ``SAMPLE`` file in each location. Those whose file changes are asked."""
     file_of: Callable[[Request], str | None] = lambda request: None
     """The file that the server opens for a request: "" if it opens none, and None if that is unknown."""
+    opens_file: Callable[[Request], bool] = lambda request: False
+    """Whether the server first tries the file under the request's own path, in whichever directory."""
+    application_match: Callable[[Request], Match | None] = lambda request: None
+    """How the request's location is chosen, if it passes to an application server such as one of FastCGI.
+
+    ``Match.DEFAULT`` stands for a prefix.
+    """
+    application_rules: Callable[[Request], Sequence[object]] = lambda request: ()
+    """The rules by which the request's site chooses between files and application servers, if it has any."""
     program: Callable[[], Program] | None = None
     """None if the server cannot be run beside the real one."""
     backends: Mapping[str, str] = field(default_factory=dict)

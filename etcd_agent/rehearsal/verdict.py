@@ -6,8 +6,8 @@ The same rule judges a rehearsal, and the real server after its reload.
 from __future__ import annotations
 
 import enum
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from etcd_agent.rehearsal.sites import (
     LOOP,
@@ -21,12 +21,12 @@ from etcd_agent.rehearsal.sites import (
     Site,
     Sites,
 )
-from etcd_common.expected_answers import CERTIFICATE, OTHER_SITE, Expectation
+from etcd_common.expected_answers import CERTIFICATE, OTHER_SITE, SOURCE, Expectation
 
 
 class Loss(enum.Enum):
-    """How a change makes the answer to a request worse: by its status, the answering site, or the
-    certificate.
+    """How a change makes the answer to a request worse: by its status, the answering site, the
+    certificate, or by sending a file that an application server should run.
 
     The value is the word that an author writes after the status to declare that this is intended.
     """
@@ -34,6 +34,7 @@ class Loss(enum.Enum):
     OF_STATUS = ""
     OF_SITE = OTHER_SITE
     OF_CERTIFICATE = CERTIFICATE
+    OF_SOURCE = SOURCE
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +52,11 @@ class Change:
     has_real_backends: bool = False
     is_return: bool = False
     """The new files were in use before. Nothing is then a loss, but the declared URLs are still tested."""
+    real_files: Mapping[Request, Request] = field(default_factory=dict)
+    """Requests for files that the new directory lacks, or that an application server got before.
+
+    Each has the request for a sample, which stands for it in reports and declarations.
+    """
 
     def undeclared_loss(self, request: Request, before: Answer, after: Answer) -> Loss | None:
         """Return how the answer to a request has become worse by the change.
@@ -58,7 +64,8 @@ class Change:
         Returns None if it has not, or if a line of ``expected`` declares the new answer as intended.
         """
         loss = None if self.is_return else self._loss(request, before, after)
-        lines = (each for each in self.expected if loss and each.covers(request.url))
+        url = self.real_files.get(request, request).url
+        lines = (each for each in self.expected if loss and each.covers(url))
         status = _lost_status(before, after)
         is_declared = any(self._is(each, status) and Loss(each.word) is loss for each in lines)
         return None if is_declared else loss
@@ -79,8 +86,13 @@ class Change:
     def _loss(self, request: Request, before: Answer, after: Answer) -> Loss | None:
         if not (before.is_served or before.is_refused) or after.is_maintenance or after.end == 429:
             return None
+        was_found = 200 in (before.end, before.after_login)
+        if was_found and self._sends_script(request, before, after):
+            return Loss.OF_SOURCE
+        if request in self.real_files:  # A page for all missing files does not replace one of them.
+            is_missing = self.old.opens_file(request) and not 300 <= after.status < 400
+            return Loss.OF_STATUS if was_found and is_missing else None
         if SAMPLE in request.path:  # The other requests show all but a missing directory.
-            was_found = 200 in (before.end, before.after_login)
             return Loss.OF_STATUS if was_found and _lost_status(before, after) == 404 else None
         old, new = self.old.site_of(request), self.new.site_of(request)
         if old and new and new.match > old.match:  # It is a new site.
@@ -109,6 +121,14 @@ class Change:
             return Loss.OF_STATUS
         least = Fitness.UNTRUSTED if before.certificate is None else before.certificate
         return Loss.OF_CERTIFICATE if after.certificate is not None and after.certificate < least else None
+
+    def _sends_script(self, request: Request, before: Answer, after: Answer) -> bool:
+        """Whether the answer is now the file under a path that went to an application server."""
+        if request.path.endswith("/") or not (request in self.real_files or request in self.old.requests):
+            return False
+        is_file = after.etag not in ("", before.etag) if self.has_real_backends else not after.backend
+        is_sent = is_file and 200 in (after.status, after.after_login)
+        return is_sent and self.old.application_match(request) is not None and self.new.opens_file(request)
 
     def _is_other_site(self, old: Site, new: Site, before: Answer, after: Answer) -> bool:
         if old.marks:
@@ -163,6 +183,8 @@ def described(sites: Sites, request: Request, answer: Answer, loss: Loss | None 
         text += f" from {sites.backends.get(answer.backend, 'a backend')}"
     if loss is Loss.OF_SITE and (site := sites.site_of(request)):
         text += " by the default server" if site.match is Match.DEFAULT else " by another site"
+    if loss is Loss.OF_SOURCE:
+        text += " with a file's source, which an application server ran before"
     if loss is Loss.OF_CERTIFICATE:
         text += f" with {'a wrong' if answer.certificate == Fitness.WRONG else 'an untrusted'} certificate"
     return text

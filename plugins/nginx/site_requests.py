@@ -19,7 +19,9 @@ from ..common.path_examples import matches, paths_matching
 from . import access, references
 from .configuration import Configuration, Directive
 
-_PASSES = ("proxy_pass", "fastcgi_pass", "uwsgi_pass", "scgi_pass")
+_APPLICATION_PASSES = ("fastcgi_pass", "uwsgi_pass", "scgi_pass")
+_PASSES = ("proxy_pass", *_APPLICATION_PASSES)
+_CHOICES_OF_FILES = ("root", "alias", "try_files", "rewrite", "return", *_PASSES)
 _LISTEN = re.compile(
     r"(?P<host>\[[0-9A-Fa-f.]*(?::[0-9A-Fa-f.]*){2,7}\]|\*|[\w.-]+)(?::(?P<port>[0-9]{1,5}))?"
 )
@@ -216,13 +218,9 @@ class SiteMap:
         Returns "" if a backend or a ``return`` answers instead, and None if only nginx can tell the file.
         """
         location = self._location_for(server, path) or server
-        if any(line.name.endswith("_pass") for line in self._bodies[location]):
+        if self._needs_no_file(server, location, path):
             return ""
-        if self._redirects(server, path) or self._redirects(location, path):
-            return ""
-        rewrites = (line for each in (server, location) for line in self._lines(each, "rewrite"))
-        is_rewritten = any(matches(word, path) for line in rewrites for word in line.arguments[:1])
-        if is_rewritten or self._words([location], "try_files")[:1] not in ([], ["$uri"]):
+        if self._changes_path(server, location, path):
             return None
         for block in reversed((*location.blocks, location)):
             for folder in self._words([block], "root"):
@@ -232,6 +230,38 @@ class SiteMap:
                 is_fixed = modifier in ("", "^~") and _FIXED_FOLDER.fullmatch(folder)
                 return folder + path.removeprefix(start) if is_fixed else None
         return f"html{path}"
+
+    def opens_file(self, server: Directive, path: str) -> bool:
+        """Whether nginx first tries the file under this very path, in whichever directory."""
+        location = self._location_for(server, path) or server
+        return not (self._needs_no_file(server, location, path) or self._changes_path(server, location, path))
+
+    def _needs_no_file(self, server: Directive, location: Directive, path: str) -> bool:
+        is_passed = any(line.name.endswith("_pass") for line in self._bodies[location])
+        return is_passed or self._redirects(server, path) or self._redirects(location, path)
+
+    def _changes_path(self, server: Directive, location: Directive, path: str) -> bool:
+        rewrites = (line for each in (server, location) for line in self._lines(each, "rewrite"))
+        is_rewritten = any(matches(word, path) for line in rewrites for word in line.arguments[:1])
+        return is_rewritten or self._words([location], "try_files")[:1] not in ([], ["$uri"])
+
+    def application_modifier(self, server: Directive, path: str) -> str | None:
+        """Return the modifier of a path's location, such as "~"; None unless it passes to an application."""
+        location = self._location_for(server, path)
+        return _pattern_of(location)[0] if location and self._has_application(location) else None
+
+    def application_rules(self, server: Directive) -> list[object]:
+        """Return the lines that choose between files and application servers; none without such a server."""
+        blocks = [server, *(each for *_, each in self._locations(server))]
+        if not any(map(self._has_application, blocks)):
+            return []
+        return [
+            (block.arguments, [self._words([block], name) for name in _CHOICES_OF_FILES]) for block in blocks
+        ]
+
+    def _has_application(self, location: Directive) -> bool:
+        blocks = (location, *self._lines(location, "if"))
+        return any(self._lines(block, name) for block in blocks for name in _APPLICATION_PASSES)
 
     def bypassing_paths(self, server: Directive) -> Iterator[str]:
         """Yield paths that a regular expression takes away from a folder that may refuse them."""

@@ -60,6 +60,9 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
             for path in sites.file_paths(server, rehearsing.SAMPLE)
         ],
         file_of=choice.file_of,
+        opens_file=choice.opens_file,
+        application_match=choice.application_match,
+        application_rules=choice.application_rules,
         site_of=choice.site_of,
         limits_of=choice.limits_of,
         looks_for_file=choice.looks_for_file,
@@ -104,6 +107,10 @@ def _backends(configuration: Configuration) -> Iterator[tuple[str, str]]:
             )
 
 
+def _path_of(request: rehearsing.Request) -> str:
+    return unquote(request.path, errors="surrogateescape")
+
+
 class _Choice:
     """Follows nginx's choice of a ``server`` block, which no response shows."""
 
@@ -136,22 +143,39 @@ class _Choice:
         return rehearsing.Site(server.file.real, match, frozenset(marks))
 
     def limits_of(self, request: rehearsing.Request) -> tuple[int, ...]:
-        listeners = self._sites.reached_at(request.listener.host, request.listener.port)
-        if not listeners:
-            return ()
-        return self._sites.limits_at(self._server_for(listeners, request.host)[0], unquote(request.path))
+        server = self._server_of(request)
+        return self._sites.limits_at(server, _path_of(request)) if server else ()
 
     def looks_for_file(self, request: rehearsing.Request) -> bool:
-        listeners = self._sites.reached_at(request.listener.host, request.listener.port)
-        if not listeners:
-            return False
-        return self._sites.looks_for_file(self._server_for(listeners, request.host)[0], unquote(request.path))
+        server = self._server_of(request)
+        return server is not None and self._sites.looks_for_file(server, _path_of(request))
 
     def file_of(self, request: rehearsing.Request) -> str | None:
+        server = self._server_of(request)
+        return self._sites.file_for(server, _path_of(request)) if server else None
+
+    def opens_file(self, request: rehearsing.Request) -> bool:
+        server = self._server_of(request)
+        return server is not None and self._sites.opens_file(server, _path_of(request))
+
+    def application_match(self, request: rehearsing.Request) -> rehearsing.Match | None:
+        server = self._server_of(request)
+        match self._sites.application_modifier(server, _path_of(request)) if server else None:
+            case None:
+                return None
+            case "=":
+                return rehearsing.Match.NAME
+            case "~" | "~*":
+                return rehearsing.Match.PATTERN
+        return rehearsing.Match.DEFAULT
+
+    def application_rules(self, request: rehearsing.Request) -> Sequence[object]:
+        server = self._server_of(request)
+        return self._sites.application_rules(server) if server else ()
+
+    def _server_of(self, request: rehearsing.Request) -> Directive | None:
         listeners = self._sites.reached_at(request.listener.host, request.listener.port)
-        if not listeners:
-            return None
-        return self._sites.file_for(self._server_for(listeners, request.host)[0], unquote(request.path))
+        return self._server_for(listeners, request.host)[0] if listeners else None
 
     def _server_for(self, listeners: Sequence[Listener], name: str) -> tuple[Directive, rehearsing.Match]:
         host, port, labels = listeners[0].host, listeners[0].port, name.split(".")

@@ -16,7 +16,7 @@ from etcd_agent_plugins.nginx.invocation import Invocation
 
 from etcd_agent import Staged, StagedFile
 from etcd_agent.model.results import FileState
-from etcd_agent.rehearsal import launch
+from etcd_agent.rehearsal import launch, real_files
 from etcd_agent.rehearsal.comparison import rehearse
 from etcd_agent.rehearsal.sites import Fitness, Listener, Program, Request
 from etcd_agent.rehearsal.stand_ins import without_secrets
@@ -322,7 +322,7 @@ PROXY = "location / { proxy_pass http://app; }"
         ("location / { root TOP/www; }", "location", STATIC + "location", True),
         (PROXY, "location", STATIC + "location", True),
         (FILES + "auth_basic a; auth_basic_user_file TOP/www/about.html;", "TOP/media/", "TOP/meida/", True),
-        (FILES, "TOP/media/", "TOP/www/assets/", False),
+        (FILES, "TOP/media/", "TOP/www/assets/", True),
         (FILES, "alias TOP/media/", "root TOP", False),
         (FILES, "alias TOP/media/", "set $top TOP; root $top", False),
         (FILES, "alias TOP/media/", "rewrite ^/media/(.*) /assets/$1", False),
@@ -337,6 +337,83 @@ def test_a_directory_without_an_index_must_keep_serving_files(tmp_path, site, ol
     before = sorted(tmp_path.rglob("*"))
     assert is_refused_until_declared(nginx, "sites/a", old, new) is is_lost
     assert sorted(tmp_path.rglob("*")) == before
+
+
+MOVING = """root TOP/www; location ~ /\\. { deny all; } location /static/ { alias TOP/old/; }
+  location /app/ { alias TOP/one/; try_files $uri @app; } location @app { proxy_pass http://app; }"""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_lost"),
+    [
+        ("TOP/old/", "TOP/", True),
+        ("TOP/old/", "TOP/one/", True),
+        ("TOP/one/", "TOP/media/", True),
+        ("TOP/old/", "TOP/copy/", False),
+        ("TOP/one/", "TOP/copy/", False),
+    ],
+)
+def test_another_directory_is_listed_and_must_have_the_files_that_were_served(tmp_path, old, new, is_lost):
+    nginx = nginx_with(tmp_path, MOVING)
+    names = [f"{top}/css/{number}.css" for top in ("old", "one", "copy") for number in range(9)]
+    names += ["old/css/unguessable ü.css", "copy/css/unguessable ü.css", *(f"old/.git/{it}" for it in "abcd")]
+    write_tree(tmp_path, dict.fromkeys(names, ""))
+    report = nginx.rehearse("sites/a", old, new)
+    assert report.lines[0].startswith("1 of") and "unguessable" not in str(report), report
+    assert ("lacks a file" if is_lost else "another directory") in report.lines[1], report
+    assert is_refused_until_declared(nginx, "sites/a", old, new) is is_lost
+
+
+def test_a_directory_that_the_agents_sandbox_hides_is_compared_too(tmp_path, monkeypatch):
+    nginx = nginx_with(tmp_path, FILES)
+    write_tree(tmp_path, {"copy/a.png": ""})
+    monkeypatch.setattr(real_files.surroundings, "is_hidden", lambda path: True)
+    assert nginx.rehearse("sites/a", "TOP/media/", "TOP/www/").refusal
+    assert not nginx.rehearse("sites/a", "TOP/media/", "TOP/copy/").refusal
+
+
+BLOG_OF_PHP = f"root TOP/php; index index.php; location / {{ try_files $uri $uri/ /index.php; }} {PHP}"
+WITH_PATH_INFO = r"location ~ [^/]\.php(/|$) { try_files $uri =404; fastcgi_pass app; }"
+APPLICATION = "root TOP/www; location / { uwsgi_pass app; }"
+
+
+@pytest.mark.parametrize(
+    ("site", "old", "new", "is_lost"),
+    [
+        (BLOG_OF_PHP, "php$", "phps$", True),
+        (BLOG_OF_PHP, PHP, "", True),
+        (BLOG_OF_PHP, "fastcgi_pass app;", "etag off;", True),
+        (BLOG_OF_PHP, PHP, PHP + "location ^~ /admin/ { }", True),
+        (BLOG_OF_PHP, r"\.php$", r"^/index\.php$", True),
+        (BLOG_OF_PHP.replace("root TOP", "set $top TOP; root $top"), PHP, "", True),
+        (BLOG_OF_PHP + "auth_basic a; auth_basic_user_file TOP/www/about.html;", PHP, "", True),
+        (f"root TOP/php/admin; {WITH_PATH_INFO}", WITH_PATH_INFO, "", True),
+        (APPLICATION, "uwsgi_pass app;", "", True),
+        (APPLICATION.replace("uwsgi", "scgi"), "scgi_pass app;", "", True),
+        (BLOG_OF_PHP, "fastcgi_pass app", "fastcgi_pass 10.0.0.9:9000", False),
+        (BLOG_OF_PHP, "fastcgi_pass app", "proxy_pass http://app", False),
+        (BLOG_OF_PHP, PHP, WITH_PATH_INFO, False),
+        (BLOG_OF_PHP, PHP, PHP + "location ^~ /uploads/ { }", False),
+        (BLOG_OF_PHP, PHP, PHP + STATIC, False),
+        (BLOG_OF_PHP, "root TOP/php;", "root TOP/www; rewrite ^ /about.html break;", False),
+        (APPLICATION, "location", "location /assets/ { } location = /about.html { } location", False),
+        (APPLICATION, "location", f"{STATIC} location", False),
+        (f"root TOP/www; {PROXY}", "proxy_pass http://app;", "", False),
+    ],
+)
+def test_a_script_must_not_be_served_as_a_file(tmp_path, site, old, new, is_lost):
+    nginx = nginx_with(tmp_path, site)
+    names = ("index.php", "admin/unguessable.php", "uploads/a.png")
+    write_tree(tmp_path, {f"php/{name}": "" for name in names})
+    report = nginx.rehearse("sites/a", old, new, "http://a.test/index.php* 200")
+    assert bool(report.refusal) is is_lost and "unguessable" not in str(report), report
+    assert not is_lost or " source" in declarations_in(report)
+    assert not is_lost or not nginx.rehearse("sites/a", old, new, declarations_in(report)).refusal
+
+
+def test_a_declared_sample_file_does_not_refuse_later_commits(nginx):
+    line = "http://blog.test/etcd-py-any-file 200 source"
+    assert not nginx.rehearse("sites/blog", "sql|", "log|sql|", line).refusal
 
 
 @pytest.mark.parametrize(

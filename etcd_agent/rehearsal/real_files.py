@@ -1,0 +1,105 @@
+"""Finds the files on this host that a change may lose or give away, so that a rehearsal can ask for them.
+
+The name of a file may be all that protects it. So each request comes with that for the sample file of its
+location, which stands for it in reports and declarations.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import cache
+from urllib.parse import quote
+
+from etcd_agent.containers import surroundings
+from etcd_agent.rehearsal.launch import Files
+from etcd_agent.rehearsal.sites import Match, Request
+from etcd_agent.rehearsal.verdict import Change
+
+_MOST_FILES = 20_000
+_MOST_LISTING_BYTES = 4 << 20
+_MOST_ASKED = 3
+_SEARCH_S = 4.0
+
+_Listing = Callable[[str], Collection[str]]
+
+
+def at_risk(
+    change: Change, moved: Mapping[Request, tuple[str, str]], files: Files
+) -> tuple[dict[Request, Request], list[Request]]:
+    """Return the requests for a few such files in each location, and the samples for which there was no time.
+
+    ``moved`` has the old and the new file of each sample that leads elsewhere. ``files`` are the new ones.
+    """
+    listing, deadline_s = cache(_files_below), time.monotonic() + _SEARCH_S
+    searches = itertools.chain(_scripts(change, listing, files), _missing(change, moved, listing, files))
+    found: dict[Request, Request] = {}
+    left_out = []
+    for sample, requests in searches:
+        if time.monotonic() > deadline_s:
+            left_out.append(sample)
+            continue
+        # Files that a rule denies must not use up the few requests.
+        likely = sorted(requests, key=lambda it: -sum(s.looks_for_file(it) for s in (change.old, change.new)))
+        for request in likely[:_MOST_ASKED]:
+            found.setdefault(request, sample)
+    return found, left_out
+
+
+def _scripts(change: Change, listing: _Listing, files: Files) -> Iterator[tuple[Request, Iterable[Request]]]:
+    """Yield for each sample the files whose paths went to an application server, and no longer do.
+
+    An application that gets all paths below a prefix may give some to a new location, as for its images.
+    """
+
+    def search(sample: Request, folder: str, least: Match) -> Iterator[Request]:
+        added = (path for path, state in files.items() if state and path.startswith(f"{folder}/"))
+        for request, path in _requests(sample, folder, [*added, *listing(folder)]):
+            match = change.old.application_match(request)
+            is_script = match is not None and match >= least
+            if is_script and files.get(path, True) and change.new.file_of(request) == path:
+                yield request
+
+    known = set(change.old.samples())
+    for sample in dict.fromkeys(change.new.samples()):
+        rules = change.old.application_rules(sample)
+        if rules and rules != change.new.application_rules(sample) and (file := change.new.file_of(sample)):
+            least = Match.DEFAULT if sample in known else Match.PATTERN
+            yield sample, search(sample, os.path.dirname(file), least)
+
+
+def _missing(
+    change: Change, moved: Mapping[Request, tuple[str, str]], listing: _Listing, files: Files
+) -> Iterator[tuple[Request, Iterable[Request]]]:
+    """Yield for each moved sample the files of its old directory that the new one lacks."""
+
+    def search(sample: Request, old_folder: str, new_folder: str) -> Iterator[Request]:
+        for request, path in _requests(sample, old_folder, listing(old_folder)):
+            new = change.new.file_of(request) if change.old.file_of(request) == path else None
+            if new and not (files.get(new) or new in listing(new_folder) or os.path.isfile(new)):
+                yield request
+
+    for sample, (old, new) in moved.items():
+        if os.path.isabs(new):
+            yield sample, search(sample, os.path.dirname(old), os.path.dirname(new))
+
+
+def _requests(sample: Request, folder: str, paths: Iterable[str]) -> Iterator[tuple[Request, str]]:
+    """Yield the request for each file below the directory of a sample, with that file."""
+    start = sample.path.rpartition("/")[0]
+    for path in paths:
+        yield sample._replace(path=start + quote(os.fsencode(path.removeprefix(folder)))), path
+
+
+def _files_below(folder: str) -> Collection[str]:
+    """Return the paths of the first files below a directory."""
+    if not os.path.isabs(folder):
+        return ()
+    paths = (os.path.join(top, name) for top, _, names in os.walk(folder) for name in sorted(names))
+    if surroundings.is_hidden(folder):
+        command = ("find", "-H", folder, "-xtype", "f")
+        done = surroundings.run_with_hidden_files(command, _SEARCH_S, most_bytes=_MOST_LISTING_BYTES)
+        paths = (line for line in done.output.splitlines() if line.startswith(f"{folder}/"))
+    return dict.fromkeys(itertools.islice(paths, _MOST_FILES))
