@@ -55,6 +55,8 @@ from . import (
     pool,
     pool_hba,
     pool_rights,
+    pool_settings,
+    pool_tls,
     probe,
     shared_file,
     spring,
@@ -329,6 +331,7 @@ def agent_adapt(
     ask = partial(pool.auth_type, settings.console, resource.health.timeout_s)
     warnings += (_LOGINS + each for each in pool_rights.judge(resource, {**files, **contents}, previous, ask))
     for dest in files.keys() & {each.dest for each in resource.templates if each.src == _POOL_SOURCE}:
+        _judge_pool_settings(settings, resource, files, dest, previous.get(dest, b""))
         texts = os.fsdecode(files[dest]), os.fsdecode(previous.get(dest, b""))
         if pool.mixes_further_user(*texts) and _has_clients(View(resource, snapshot)):
             warnings.append(
@@ -348,6 +351,17 @@ def agent_adapt(
     if not contents and not warnings:
         return None
     return Adapted(contents, tuple(warnings), own_parts={dest: files[dest] for dest in contents})
+
+
+def _judge_pool_settings(
+    settings: Settings, resource: Resource, files: Mapping[str, bytes], dest: str, present: bytes
+) -> None:
+    """Refuse the change if pgbouncer cannot work with the settings in its new file ``dest``."""
+    new, old = pool_settings.of(files[dest]), pool_settings.of(present)
+    if not resource.reload.container:  # There, the paths are not those of this host.
+        pool_settings.refuse_missing_files(new, old, files)
+    ask = partial(pool.setting_names, settings.console, resource.health.timeout_s)
+    pool_settings.refuse_unknown(new, old, ask)
 
 
 def _has_clients(view: View) -> bool:
@@ -470,7 +484,9 @@ def agent_targets(
             env_prefix=settings.env_prefix,
             variables=settings.variables,
         )
-    return list(probe.targets(View(resource, snapshot), settings.name, known_values))
+    ini = next((files.get(each.dest, b"") for each in resource.templates if each.src == _POOL_SOURCE), b"")
+    of_pool = pool_tls.as_options(pool_settings.of(ini))
+    return list(probe.targets(View(resource, snapshot), settings.name, known_values, of_pool))
 
 
 @hookimpl

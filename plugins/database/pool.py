@@ -346,6 +346,15 @@ def auth_type(console: Console, timeout_s: float) -> str:
         return ""
 
 
+def setting_names(console: Console, timeout_s: float) -> set[str]:
+    """Ask the running pgbouncer which settings it has; none if there is no console that answers."""
+    try:
+        table = _asked(console, "SHOW CONFIG", timeout_s) if console.conninfo else ""
+    except ReloadError:
+        return set()
+    return {row["key"] for row in differences.rows(table)}
+
+
 def weak_tls(console: Console, files: Files, timeout_s: float) -> str:
     """Why pgbouncer's TLS to the servers is less than the file expects, or "". ReloadError as ``held``."""
     if not (wanted := pool_tls.expected_mode(files.text)):

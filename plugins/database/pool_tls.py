@@ -110,6 +110,21 @@ def _needs(database: Database) -> Mapping[str, str]:
     return {_SETTINGS[name]: options[name] for name in _SETTINGS if options.get(name, "system") != "system"}
 
 
+def as_options(settings: Mapping[str, str]) -> dict[str, str]:
+    """Return pgbouncer's settings of TLS to the servers as libpq's options; none if it has none."""
+    options = {name: settings[setting] for name, setting in _SETTINGS.items() if settings.get(setting)}
+    if options and not options.setdefault("sslmode", "prefer").startswith("verify"):
+        options.pop("sslrootcert", None)  # Unlike libpq, pgbouncer does not verify just because it has a CA.
+    return options
+
+
+def with_options(database: Database, of_pool: Mapping[str, str]) -> Database:
+    """Return the database as pgbouncer reaches it. ``of_pool`` is the result of ``as_options``."""
+    others = {name: value for name, value in database.options.items() if not is_about_security(name)}
+    own = {name: value for name, value in database.pgbouncer.items() if not is_about_security(name)}
+    return replace(database, options={**others, **of_pool}, pgbouncer=own)
+
+
 def expected_mode(text: str) -> str:
     """The mode that an included file expects of the main file; "" for none."""
     found = re.search(rf"^{_EXPECTS}(\S+)$", text, re.MULTILINE)

@@ -19,7 +19,7 @@ from etcd_agent import (
     surroundings,
 )
 
-from . import application, doubts, jdbc, model, options
+from . import application, doubts, jdbc, model, options, pool_tls
 from .model import MYSQL, POSTGRESQL, REDIS, Database
 from .option_names import MYSQL_OPTIONS, POSTGRESQL_OPTIONS, asks_for_protection
 
@@ -59,8 +59,17 @@ def has_one_database(resource: Resource) -> bool:
     return all(plugin == model.PLUGIN and file not in _OF_ALL_DATABASES for plugin, _, file in sources)
 
 
-def targets(view: View, name: str, known_values: Mapping[str, str] | None = None) -> Iterator[Target]:
-    """Yield the databases that the resource's files may name. ``name`` is the plugin's setting."""
+def targets(
+    view: View,
+    name: str,
+    known_values: Mapping[str, str] | None = None,
+    of_pool: Mapping[str, str] | None = None,
+) -> Iterator[Target]:
+    """Yield the databases that the resource's files may name. ``name`` is the plugin's setting.
+
+    ``of_pool`` has the options of TLS that pgbouncer uses instead of those of each database.
+    """
+    is_only_pool = application.formats_of(view.resource) <= {"pgbouncer", "userlist"}
     has_only_one, databases = has_one_database(view.resource), model.valid_databases(view)
     chosen = name or last_known.choice_in(
         known_values or {}, model.DEFAULT, [each.name for each in databases]
@@ -72,7 +81,12 @@ def targets(view: View, name: str, known_values: Mapping[str, str] | None = None
             # The only database of the files stays the same target, whichever key it comes from.
             title = "database" if has_only_one and not name else f"database {database.name}"
             try:
-                yield target_of(title, database, view.resource)
+                is_pooled = of_pool and database.engine == POSTGRESQL
+                if not (is_pooled and is_only_pool):
+                    yield target_of(title, database, view.resource)
+                if of_pool and is_pooled:
+                    pooled = pool_tls.with_options(jdbc.converted(database), of_pool)
+                    yield target_of(title if is_only_pool else f"{title} of the pool", pooled, view.resource)
             except RenderError:  # Its options are wrong, so no file has it.
                 continue
 

@@ -138,7 +138,9 @@ def test_a_pool_lends_the_sealed_password_to_no_other_server(
 
 def test_a_pool_keeps_the_ca_of_a_sealed_url(tmp_path: Path) -> None:
     host = Host(tmp_path, *POOL)
-    host.put({"url": URL, "/pgbouncer/pool_mode": "session"}, is_sealed=True)
+    (tmp_path / "ca.pem").touch()
+    url = URL.replace("/ca.pem", f"{tmp_path}/ca.pem")
+    host.put({"url": url, "/pgbouncer/pool_mode": "session"}, is_sealed=True)
     with pytest.raises(RenderError, match="server_tls_ca_file differs"):
         host.put({"/pgbouncer/server_tls_ca_file": "/evil.pem"})
 

@@ -284,6 +284,22 @@ def test_a_bad_value_changes_nothing(world: World) -> None:
     world.wait_answer("two")
 
 
+def test_a_bad_setting_of_the_pool_is_never_written(world: World) -> None:
+    world.start()
+    good = world.ini.read_text()
+    for name, value, reason in (
+        ("server_tls_sslmode", "verify-full", "TLS"),
+        ("pool_mdoe", "session", "no such setting"),
+    ):
+        world.put(f"/pgbouncer/{name}", value)
+        wait_until(lambda text=reason: text in str(world.agent.status("pool")), world.agent.tail)
+        assert world.ini.read_text() == good and world.answer() == "one"
+        world.client.delete(f"/demo/pgbouncer/{name}")
+    world.put("/pgbouncer/server_tls_sslmode", "prefer")
+    wait_until(lambda: "server_tls_sslmode = prefer" in world.ini.read_text(), world.agent.tail)
+    world.wait_answer("one")
+
+
 def test_a_reload_without_effect_is_rolled_back(world: World) -> None:
     """RELOAD succeeds, but pgbouncer ignores the rest of a file after an unknown value."""
     world.write('[reload]\ntimeout = "5s"\n')

@@ -1,0 +1,65 @@
+"""Refuses settings of pgbouncer that a reload would not report, or only after they are written.
+
+A fault that the present file has too does not count, so it stops no other change.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable, Collection, Iterator, Mapping
+
+from etcd_agent import refuse_change, surroundings
+
+from . import differences
+
+_TLS_FILES = ("ca_file", "cert_file", "key_file")
+
+
+def of(content: bytes) -> dict[str, str]:
+    """Return the section ``[pgbouncer]`` of a file."""
+    return differences.sections(os.fsdecode(content))["pgbouncer"]
+
+
+def refuse_missing_files(new: Mapping[str, str], old: Mapping[str, str], written: Collection[str]) -> None:
+    """Refuse the change if pgbouncer must newly read a file that neither exists nor is ``written`` with it.
+
+    pgbouncer keeps its users through a reload with such a file, and so fails only at its next start.
+    """
+    coming = set(map(os.path.realpath, written))
+    for name, path in sorted(set(_read_files(new)) - set(_read_files(old))):
+        if os.path.realpath(path) not in coming and _is_missing(path):
+            refuse_change(
+                f"pgbouncer's {name} names no file on this host: correct it, or create the file first",
+                is_public=True,
+            )
+
+
+def refuse_unknown(
+    new: Mapping[str, str], old: Mapping[str, str], ask: Callable[[], Collection[str]]
+) -> None:
+    """Refuse the change if it adds a setting that pgbouncer lacks. ``ask`` returns its names, or none."""
+    if (added := new.keys() - old.keys()) and (known := ask()):
+        for name in sorted(added.difference(known)):
+            refuse_change(f"/pgbouncer/{name}: the running pgbouncer has no such setting")
+
+
+def _read_files(settings: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield the name and the value of each setting whose file pgbouncer reads."""
+    names = ["auth_file"]
+    if settings.get("auth_type") == "hba":
+        names += ("auth_hba_file", "auth_ident_file")
+    for side, default in (("client", "disable"), ("server", "prefer")):
+        if settings.get(f"{side}_tls_sslmode", default) != "disable":
+            names += (f"{side}_tls_{each}" for each in _TLS_FILES)
+    return ((name, settings[name]) for name in names if name in settings)
+
+
+def _is_missing(path: str) -> bool:
+    """Whether there is certainly no such file. A relative path depends on how pgbouncer was started."""
+    if not os.path.isabs(path) or surroundings.is_hidden(path):
+        return False
+    try:
+        return stat.S_ISDIR(os.stat(path).st_mode)
+    except OSError as error:
+        return not isinstance(error, PermissionError)
