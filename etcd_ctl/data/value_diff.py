@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 
 from etcd_client._tools.secrets import Secrets
 from etcd_common.display import printable
 from etcd_common.display.streams import echo, styled
 from etcd_common.textfiles.differences import unified_diff
+
+# A line of a password file. The hash names its scheme, or has the 13 characters of DES.
+_LOGIN = re.compile(rb"(?m)^([^#:\s][^:\n]*):(?:\$[\w,=]+\$|\{\w+\}|[./a-zA-Z0-9]{13}(?=:|\r?$))")
 
 
 def difference(
@@ -33,8 +37,21 @@ def difference(
         for value in values
     )
     yield from unified_diff(old, new, names[0], names[1], lineterm="")
-    if old and new and secrets.parts(key, values[0] or b"") != secrets.parts(key, values[1] or b""):
-        yield f"# {name}: a secret has changed; --show-secrets shows it"
+    yield from hidden_changes(name, key, values, secrets)
+
+
+def hidden_changes(
+    name: str, key: bytes, values: tuple[bytes | None, bytes | None], secrets: Secrets
+) -> Iterator[str]:
+    """Yield notes on what the masks hide in a diff. Of a password file, they count the removed users."""
+    old, new = values
+    if old is None or new is None or secrets.parts(key, old) == secrets.parts(key, new):
+        return
+    yield f"# {name}: a secret has changed; --show-secrets shows it"
+    users = set(_LOGIN.findall(old))
+    if removed := users - {line.partition(b":")[0] for line in new.splitlines()}:
+        count = f"{len(removed)} of its {len(users)} users" if len(users) > 1 else "its only user"
+        yield f"# {name}: the change removes {count}, who can then no longer log in"
 
 
 def echo_diff(lines: Iterable[str]) -> None:

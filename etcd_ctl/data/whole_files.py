@@ -17,6 +17,7 @@ from etcd_common.display import printable
 from etcd_common.limits import TooManyFiles
 from etcd_common.textfiles.differences import unified_diff
 from etcd_common.whole_files import Files
+from etcd_ctl.data.value_diff import hidden_changes
 
 
 def read_files(path: Path, is_excluded: Callable[[str], bool]) -> Files:
@@ -65,10 +66,7 @@ def file_diff(change: KeyChange, secrets: Secrets, *, shows_private_keys: bool) 
             yield line.removesuffix("\n")
             if not line.endswith("\n"):
                 yield "\\ No newline at end of file"
-        if len(present) == 2 and secrets.parts(change.key, present[0]) != secrets.parts(
-            change.key, present[1]
-        ):
-            yield f"# {name}: a secret has changed; --show-secrets shows it"
+        yield from hidden_changes(name, change.key, values, secrets)
 
 
 def _lines(content: bytes) -> list[str]:
