@@ -162,7 +162,8 @@ class HeldPart:
         return f"{', '.join(keys[:MOST_NAMES])}{more}{by}"
 
     def __str__(self) -> str:
-        return f"{self.name} is held ({self.writes_text}): {self.cause}"
+        verb = "are" if self.name.endswith(" keys") else "is"
+        return f"{self.name} {verb} held ({self.writes_text}): {self.cause}"
 
 
 # --- written by hosts ---

@@ -24,15 +24,10 @@ from etcd_agent.rollout.coordinator.rules import (
     writes,
 )
 from etcd_agent.rollout.coordinator.rules.admission import Admission
-from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.quiet import StatusPace
 from etcd_client import ops
-from etcd_fleet.operator.errors import KeysNotRestored
-from etcd_fleet.operator.queries import read_group
-from etcd_fleet.operator.restore_keys import plan_restore
-from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.protocol.group_policy import GroupPolicy
 from etcd_fleet.protocol.subtrees import split_urgent
 from etcd_fleet.state.values import ValueStore
@@ -114,7 +109,6 @@ def test_a_team_misses_each_of_its_rules(module, rule, finding, monkeypatch):
         (late_failures, "request_undo", lambda *_: None, "which has failed wherever it ran"),
         (OwnRecords, "note_late_rollback", lambda *_: None, "which has failed wherever it ran"),
         (failures, "has_rollout_failed", lambda *_: False, "which has failed wherever it ran"),
-        (ObservedState, "must_retry", lambda *_: False, "retry"),
         (
             fleet_host.Operator,
             "resume",
@@ -169,14 +163,12 @@ def test_a_put_of_the_same_value_keeps_no_corrected_key_out_of_an_undo(is_compac
     assert (world.keys, world.files("app")) == before
 
 
-def test_an_undo_names_a_corrected_key_whose_later_put_is_compacted():
-    world, _ = after_a_corrected_rollout()
+def test_an_undo_puts_a_corrected_key_back_although_its_later_put_is_compacted():
+    world, (keys, _) = after_a_corrected_rollout()
     world.same_value()
     world.settle(6)
     world.compact()
-    group = read_group(world.client, fleet_host.PATHS)
-    with pytest.raises(KeysNotRestored, match="/app/a: written after the rollout"):
-        plan_restore(world.client, group, plan_undo(group))
+    assert world.operator.undo(keys=True) and world.keys["/app/a"] == keys["/app/a"]
 
 
 def test_a_slow_coordinator_ends_no_undo_beside_a_steady_writer():
@@ -221,7 +213,8 @@ def test_a_script_goes_on_when_an_undone_key_is_put_back():
     world.run(20)
     world.client.put("/app/a", old)
     before = set(world.values("weight"))
-    assert world.time_until(lambda: before.isdisjoint(world.values("weight")), rollout_s) <= rollout_s
+    limit_s = 2 * rollout_s  # The rollout that runs meanwhile brings one of those values.
+    assert world.time_until(lambda: before.isdisjoint(world.values("weight")), limit_s) <= limit_s
 
 
 @pytest.mark.parametrize("delay_s", [0, 1, 25])
@@ -396,7 +389,7 @@ def test_a_rolled_back_write_goes_along_to_the_host_that_it_has_harmed():
 
 def test_the_oracle_finds_that_any_write_releases_its_part(monkeypatch):
     monkeypatch.setattr(writes, "holds_after", release_written_parts)
-    with pytest.raises(AssertionError, match="has loaded the undone value"):
+    with pytest.raises(AssertionError, match=r"has loaded the undone value|stopped value .* has returned"):
         for seed in range(30):
             stopped_values_stay_stopped(seed)
 

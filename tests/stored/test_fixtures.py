@@ -205,10 +205,20 @@ def test_the_state_of_an_agent_and_the_keys_of_its_fleet(tmp_path: Path, name: s
     assert not list(agent.folder.rglob("*.damaged"))
 
 
-@pytest.mark.parametrize("name", WITH_WAVES)
+def test_a_paused_rollout_without_a_list_of_its_hosts_pauses_after_the_first_wave(tmp_path: Path) -> None:
+    """0.2.0 has recorded only how many hosts had the change."""
+    unpack(WITH_WAVES[0], tmp_path)
+    with LiveServer(tmp_path, name="waves") as server:
+        group = Group(PROGRAMS, tmp_path / "agent/waves", server.url)
+        with group.running(*HOSTS, "added"):
+            wait_until(lambda: "PAUSED" in group.rollout("status"), "the pause")
+            wait_until(lambda: (len(group.hosts_with("good")), len(group.hosts_with("new"))) == (3, 1))
+            group.promote_until("new", 4)
+
+
+@pytest.mark.parametrize("name", WITH_WAVES[1:])
 def test_a_paused_rollout_stays_paused_and_can_be_promoted(tmp_path: Path, name: str) -> None:
-    # The fixture of 0.2.0 does not list them. It released a second host when the first one's agent stopped.
-    exposed = unpack(name, tmp_path).get("exposed", ["b", "c"])
+    exposed = unpack(name, tmp_path)["exposed"]
     others = {*HOSTS, "added"}.difference(exposed)
     with LiveServer(tmp_path, name="waves") as server:
         group = Group(PROGRAMS, tmp_path / "agent/waves", server.url)

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import groupby
 
 from etcd_agent.rollout.coordinator.rules import writes
 from etcd_agent.store.follower import with_remedy
@@ -105,8 +106,9 @@ class KeyReader:
         ):
             return
         if trigger is not None:
-            listing = self._listing(trigger.mod_revision) or listing
-            self._take(trigger.mod_revision, self._readers.changed(known, listing), {}, listing)
+            for at in self._trigger_puts(trigger.mod_revision):
+                then = self._listing(at) or listing
+                self._take(at, self._readers.changed(self._known, then), {}, then)
         else:
             for at, keys, before, after in self._transactions(known, listing, revision):
                 self._take(at, keys, before, after)
@@ -117,6 +119,18 @@ class KeyReader:
         pending = {key for write in self.log.pending for key in write.values}
         for key in self._seen.keys() - pending:
             del self._seen[key]
+
+    def _trigger_puts(self, newest: int) -> list[int]:
+        """Return the revisions of the trigger's puts that the log lacks, as far as the history has them."""
+        key, puts = self._readers.trigger, [newest]
+        while len(puts) < _MOST_STEPS and puts[0] - 1 > self.log.revision:
+            earlier = (self._listing(puts[0] - 1) or {}).get(key)
+            if earlier is None or earlier.mod_revision <= self.log.revision:
+                break
+            if self._listing(earlier.mod_revision) is None:
+                break
+            puts.insert(0, earlier.mod_revision)
+        return puts
 
     @property
     def _known(self) -> dict[str, int]:
@@ -215,14 +229,14 @@ class Copier:
         roots: Collection[str],
     ) -> None:
         """Copy the values that ``before`` lacks, and all values of the ``roots``, whose bases are new."""
-        old, named = set(_named(before)), sorted(set(_named(log)))
-        new = by_root(dict.fromkeys(key for key, _ in set(named) - old), bases)
+        old, named = _named(before), _named(log)
+        new = by_root(dict.fromkeys(key for key, _ in named - old), bases)
         for root in (root for root in bases if new[root] or root in roots):
             if (folder := values.folder(root)) in self._denied:
                 continue
             count = self._counts.get(folder, 0) + 1
             is_whole = root in roots or count > _MOST_COPIES
-            wanted = [*bases[root].keys.items(), *named] if is_whole else set(named) - old
+            wanted = [*bases[root].keys.items(), *sorted(named)] if is_whole else named - old
             try:
                 present = read_subtrees(self._client, [root], 0) if is_whole else None
                 values.save(root, str(log.number), self._read(values, root, wanted, present or {}, log))
@@ -252,7 +266,16 @@ class Copier:
         return found
 
 
-def _named(log: GroupLog) -> Iterator[tuple[str, int]]:
-    """Yield the key and the revision of each value in the log."""
-    for write in log.writes:
-        yield from ((key, at) for key, at in (*write.values.items(), *write.before.items()) if at)
+def _named(log: GroupLog) -> set[tuple[str, int]]:
+    """Return key and revision of each value in the log, except those that no bundle can have.
+
+    Those are overwritten by a write that goes out and back together with their own.
+    """
+    named: set[tuple[str, int]] = set()
+    for _, together in groupby(log.writes, lambda write: (write.bundle, write.stable, write.undone)):
+        before, after = dict[str, int](), dict[str, int]()
+        for write in together:
+            before = {key: write.before.get(key, 0) for key in write.values} | before
+            after |= write.values
+        named.update(before.items(), after.items())
+    return {(key, at) for key, at in named if at}

@@ -68,7 +68,9 @@ class PartTester:
             search.hold(
                 replace(part, state=State.FAILED, cause=cause) for part in bundles.separable(new, keys)
             )
-        suspects = () if wanted.resource.parts or isinstance(error, ProbeError) else self._refused_write(new)
+        is_probed = isinstance(error, ProbeError)
+        may_lock_account = isinstance(error, ProbeError) and error.is_rejected
+        suspects = () if wanted.resource.parts or may_lock_account else self._refused_write(new, is_probed)
         waits_for = error.targets if isinstance(error, ProbeError) else ()
         return tuple(replace(part, waits_for=waits_for, suspects=suspects) for part in search.log.holds)
 
@@ -77,11 +79,11 @@ class PartTester:
         free, carried = log.free, self._versions.log.carried
         return self._test([write for write in carried if write not in new or write in free], probes=probes)
 
-    def _refused_write(self, new: Sequence[Write]) -> tuple[int, ...]:
+    def _refused_write(self, new: Sequence[Write], probes: bool) -> tuple[int, ...]:
         """Return the revision of the newest write without which the candidate passes, for exact advice."""
         for write in reversed(new) if 1 < len(new) <= _MOST_WRITES else ():
             log = Log(tuple(new)).holding([HeldPart(changes=(write,))])
-            if self._without_held(new, log, probes=False) is None:
+            if self._without_held(new, log, probes=probes) is None:
                 return (write.revision,)
         return ()
 

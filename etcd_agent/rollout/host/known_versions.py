@@ -259,10 +259,11 @@ class KnownVersions:
         earlier = within(
             self.log.left_out_of([each for each in pending if each not in lacking]), resource.ranges
         )
-        written = {key: at for write in lacking for key, at in write.values.items()}
+        seen = (write for write in lacking if write.revision <= (self._urgent or self.newest).revision)
+        written = {key: at for write in seen for key, at in write.values.items()}
         staged, present = set[str]().union(*map(staged_keys, lacking)), revisions_of(urgent)
         return {
-            key: at for key, at in earlier.items() if key in staged or present.get(key, 0) == written[key]
+            key: at for key, at in earlier.items() if key in staged or present.get(key, 0) == written.get(key)
         }
 
     def _values_of(self, wanted: Revisions, resource: Resource) -> dict[str, Entry] | None:
