@@ -28,6 +28,7 @@ from etcd_fleet.operator.status import (
 )
 from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.codes import RolloutPhase, State
+from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.wording import Wording, listed
 from etcd_fleet.state.group import Group
 
@@ -125,6 +126,7 @@ def _on_one_line(finding: Finding) -> Finding:
 
 def findings_for_people(cluster: Cluster) -> list[Finding]:
     """As ``findings``, but a group's held write is one finding, for its hosts and its rollout too."""
+    repeated: set[str] = set()
     told, agents, held = [], dict(cluster.agents), cluster.held
     for group in cluster.groups:
         name, rollouts = group.paths.group, {each.resource: each for each in rollouts_of(group)}
@@ -141,10 +143,11 @@ def findings_for_people(cluster: Cluster) -> list[Finding]:
                 if each[:2] != (name, resource) or {*each.part.keys}.isdisjoint(part.keys)
             ]
             if (rollout := rollouts.get(resource)) and rollout.blamed:
+                repeated.add(_stopped_text(name, rollout))
                 hosts = agents.keys() & {part.host, *rollout.failed, *rollout.exposed}
                 agents |= {host: agents[host].without_failure_of(resource) for host in hosts}
     texts = " ".join(each.text for each in told)
-    others = findings(replace(cluster, agents=agents, held=held))
+    others = [it for it in findings(replace(cluster, agents=agents, held=held)) if it.text not in repeated]
     return [
         each for each in others if each.check != "rollout" or each.text.partition(": ")[2] not in texts
     ] + told
@@ -708,10 +711,13 @@ def _rollouts(groups: Sequence[Group]) -> Iterator[Finding]:
             continue
         for rollout in rollouts_of(group):
             if rollout.state in (RolloutPhase.BLOCKED, RolloutPhase.HALTED):
-                text = Wording.ROLLOUT_STOPPED(
-                    name=rollout.resource, group=name, state=rollout.state, reason=rollout.reason
-                )
-                yield Finding(WARNING, "rollout", text, show)
+                yield Finding(WARNING, "rollout", _stopped_text(name, rollout), show)
+
+
+def _stopped_text(group: str, rollout: Progress) -> str:
+    """Say why a rollout is blocked or halted. The cause of an undo is in the finding about its held write."""
+    reason = rollout.reason.partition(", because ")[0] if rollout.blamed else rollout.reason
+    return Wording.ROLLOUT_STOPPED(name=rollout.resource, group=group, state=rollout.state, reason=reason)
 
 
 def _policies(groups: Sequence[Group]) -> Iterator[Finding]:

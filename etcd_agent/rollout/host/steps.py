@@ -130,7 +130,7 @@ class StepRunner:
 
     def is_covered_by(self, force: Force, revision: int, targets: Sequence[str]) -> bool:
         """Whether a force, written at ``revision``, was meant for the host's bundle and these targets."""
-        written = (write.revision for write in self._versions.log.writes if write.keys and write.bundle)
+        written = (it.revision for it in self._versions.log.writes if it.keys and (it.bundle or it.undone))
         return set(targets) <= set(force.targets) and max(written, default=0) < revision
 
     def _has_missed_rollout(self) -> bool:

@@ -227,6 +227,7 @@ def test_a_renamed_resource_does_not_try_the_failed_value_again_although_its_fil
     (folder / "app.toml").rename(folder / "renamed.toml")
     shop.fleet.signal(shop.fleet.canary, signal.SIGHUP)
     shop.await_status("renamed #1: HALTED")
+    wait_until((tmp_path / "app.conf").exists, "the lost file")
     assert (tmp_path / "app.conf").read_text() == "first"
     shop.ctl("rollout resume web --retry")
     shop.await_status("renamed #1: DONE")

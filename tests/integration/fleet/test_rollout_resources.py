@@ -6,7 +6,6 @@ import signal
 from contextlib import ExitStack
 
 import pytest
-from etcd_fleet.state.last_good import LastGoodStore
 
 from etcd_agent.disk.locks import is_locked
 from etcd_client import Client, changeset
@@ -17,6 +16,7 @@ from etcd_fleet.operator.restore_keys import keys_to_put_back
 from etcd_fleet.operator.stored_keys import StoredKeys
 from etcd_fleet.operator.undo import plan_undo, request_undo
 from etcd_fleet.protocol.paths import Paths
+from etcd_fleet.state.values import read_subtrees
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.servers import start_server
@@ -179,5 +179,5 @@ def test_a_permission_for_a_prefix_reads_an_earlier_version(tmp_path):
         ):  # fmt: skip
             assert run_ctl(server.url, *words.split()).returncode == 0
         with Client(server.url, user="ann", password="secret") as ann:
-            found = LastGoodStore(ann, PATHS, "app", "/_last_good").history(["/app"], revision)
+            found = read_subtrees(ann, ["/app"], revision)
     assert {key: each.value for key, each in found.items()} == {"/app/value": b"one"}

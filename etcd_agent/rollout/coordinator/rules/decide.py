@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules import (
+    abandonment,
     acceptance,
     advice,
     candidates,
@@ -31,6 +32,11 @@ from etcd_fleet.state.group import Group
 def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     """Apply all rules to one resource, and return the writes and grants that follow from them."""
     decision = Decision(group, resource, context)
+    is_left_over = context.is_migrating and not group.awaits_upgrade
+    if is_left_over and decision.progress.is_open and abandonment.is_abandoned(decision):
+        abandonment.end(decision)  # No host will ever have it migrated.
+        decision.put_progress()
+        return decision
     if group.awaits_upgrade or context.is_migrating or _number_earlier_rollout(decision):
         grants.answer_during_upgrade(decision)
         decision.put_log()

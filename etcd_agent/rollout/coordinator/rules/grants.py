@@ -81,7 +81,9 @@ def _go_or_wait(decision: Decision, member: str, grant: Grant, *, is_admitted: b
     if member not in observed.up_to_date:
         return grant.deferred(WaitNotice(WaitReason.KEYS, "it has not read its newest bundle yet"))
     if failure is not None and not decision.is_halted_by_operator:
-        if _may_retry(decision, member, failure):
+        # A host must repair its files before it can go back, or show what a correction means for them.
+        has_other_bundle = decision.progress.is_undo_in_force or decision.log.candidate > failure.bundle
+        if (has_other_bundle and request != ApplyKind.CHANGE) or _may_retry(decision, member, failure):
             return _go(decision, grant, request, in_spite_of_halt=True)
         return grant.deferred(WaitNotice(WaitReason.HALTED, describe_rollback(failure)))
     if request == ApplyKind.CHANGE:

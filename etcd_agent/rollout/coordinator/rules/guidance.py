@@ -43,7 +43,9 @@ def _bundle_to_read(decision: Decision, member: str, *, is_asked: bool) -> int:
     if member not in observed.up_to_date:
         # A host reads the log when it sees a write. Telling it too would cost a write for each host.
         seen = max((version.revision for version in status.subtrees.values()), default=0)
-        comes_by_itself = any(each.revision > seen and each.keys for each in observed.carried_for(member))
+        # Only puts show that: after a compaction, a deletion is logged at a later revision than its own.
+        puts = (at for write in observed.carried_for(member) for at in write.values.values())
+        comes_by_itself = max(puts, default=0) > seen
         is_awaited = decision.progress.is_open or is_asked or decision.context.rested_s >= _BATCH_S
         if status.bundle < log.withdrawn or (is_awaited if status.is_quiet else not comes_by_itself):
             needed = observed.due(member)

@@ -84,6 +84,10 @@ def _stop_undone(
             write.revision for write in own if write.templates or write.bundle <= progress.bundle
         )
         listed = [write for write in decision.log.pending if write.revision in revisions]
+        # A later value that has changed no file, such as a secret that is sealed anew, is the same mistake.
+        keys = {key for write in listed for key in write.keys}
+        silent = (each for each in decision.log.pending if each.undone and not each.rollout)
+        listed += [write for write in silent if keys.issuperset(write.keys) and write not in listed]
         stops.stop(decision, listed, HeldPart(cause=progress.cause or cause))
         return
     if any(write.retried > progress.undo_revision for write in decision.log.pending):
