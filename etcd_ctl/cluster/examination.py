@@ -48,7 +48,7 @@ _HASH_S = 60.0
 _ELECTION_S = 3.0
 _POLL_S = 0.1
 _PAGE_KEYS = 1000
-GROUP_KINDS = (["state"], ["halt"], ["held"], ["coordinator"], ["policy"], ["settings"])
+GROUP_KINDS = (["state"], ["halt"], ["log"], ["coordinator"], ["policy"], ["settings"])
 _FAILED = (State.FAILED, State.ROLLED_BACK)
 
 

@@ -52,7 +52,7 @@ def await_group(client: Client, paths: Paths, is_over: Callable[[Group], bool], 
 def read_overview(client: Client, paths: Paths) -> Group:
     """Read a group's members, rollouts and settings, without the larger records of each host."""
     with needing(f"read {paths.top}"):
-        reads = [ops.get_prefix(paths.folder(kind)) for kind in ("member", "state", "settings", "log")]
+        reads = [ops.get_prefix(paths.folder(kind)) for kind in ("member", "state", "settings")]
         reads.append(ops.get(paths.protocol))
         return Group(paths, chain.from_iterable(read_all(client, reads)))
 
