@@ -92,8 +92,10 @@ def answer_diff(question: Question) -> list[KeyChange]:
     keys = {
         key for key in keys if question.may_read(to_bytes(key))
     } or keys  # The refusal names the permission.
+    # A correction has replaced a value that was never good, so the comparison begins before that one.
+    untested = [write for write in state.log.writes if not write.stable or write in writes]
     sides = []
-    for revisions in (revisions_before(writes), revisions_after(writes)):
+    for revisions in (revisions_before(untested), revisions_after(writes)):
         wanted = {key: revisions[key] for key in keys}
         with needing(f"read {', '.join(f'{root}/' for root in state.progress.roots)}"):
             sides.append(find_puts(question.client, group, resource, wanted, state.log.writes))

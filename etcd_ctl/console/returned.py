@@ -1,5 +1,5 @@
-"""The hosts that an undo keeps at the last good keys. Their reports are about the undone keys, and say that
-they wait; only the group's records tell what they run."""
+"""The hosts that an undo keeps at the last good keys. Their reports only say that they wait, or that the
+undone writes are held; the group's records tell what they run."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from etcd_ctl.console.records import read_records
 from etcd_fleet.operator.status import revision_run_by, runs_stable_bundle
 from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.paths import Paths
-from etcd_fleet.protocol.reports import HostReports
+from etcd_fleet.protocol.reports import HostReports, is_well
 from etcd_fleet.state.group import Group
 
 Returned = Mapping[tuple[str, str], int]
@@ -38,9 +38,11 @@ def read_returned(question: Question, groups: Iterable[Group]) -> Returned:
 
 def is_returned(host: HostReports, resource: str, returned: Returned) -> bool:
     """Whether an undo has taken the host's resource back to the last good values, and its report merely says
-    it waits.
+    it waits or holds writes.
     """
-    return (host.name, resource) in returned and host.resources[resource].get("state") in WAITING
+    report = host.resources[resource]
+    is_in_order = report.get("state") in WAITING or is_well({**report, "held": None})
+    return (host.name, resource) in returned and is_in_order and not is_well(report)
 
 
 def is_behind(host: HostReports, returned: Returned) -> bool:

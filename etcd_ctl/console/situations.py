@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from etcd_fleet.operator.held import advice_about, command_for
 from etcd_fleet.operator.problems import still_running
 from etcd_fleet.operator.status import all_held, rollouts_of
+from etcd_fleet.protocol.advice import retry_alone
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, State
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Change, HeldPart
@@ -146,6 +147,9 @@ def _of_rollout(group: Group, rollout: Progress) -> Situation:
         remedy = _editing(changes)
     elif rollout.suspects:
         remedy = {"kind": "revert", "revisions": rollout.suspects}
+    elif rollout.next and rollout.next in map(retry_alone, blamed):
+        # Nobody knows which write is at fault. The dialog lets a person choose.
+        remedy = {"kind": "restore", "number": rollout.number}
     else:
         remedy = _advised(group, rollout)
     # The reason also names the hosts that an undo cannot take back.

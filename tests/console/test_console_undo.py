@@ -72,4 +72,8 @@ def test_of_several_writes_the_user_chooses_which_keys_are_restored(world: Invit
     assert_accessible(page)
     confirm(page, "Restore the keys")
     assert world.site.values("/app/") == {b"/app/value": b"first", b"/app/color": b"+good"}
+    # Writes that a host has rolled back together stay stopped until a person retries them.
+    retry = "put --retry --ignore-value --ignore-lease -- /app/color"
+    expect(page.get_by_role("article")).to_contain_text(retry)
+    assert world.run("ann", retry.replace(" -- ", " ")).returncode == 0
     world.reach(*["first+good"] * 3)
