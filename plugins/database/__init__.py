@@ -53,9 +53,11 @@ from . import (
     option_file,
     other_users,
     pool,
+    pool_access,
     pool_hba,
     pool_rights,
     pool_settings,
+    pool_signal,
     pool_tls,
     probe,
     shared_file,
@@ -338,6 +340,7 @@ def agent_adapt(
                 f"{_LOGINS}each user below /clients can use every entry of the pool with the rights of that "
                 "entry's user, unless pgbouncer's auth_hba_file rejects it"
             )
+    pool_access.judge(resource, settings.console, {**files, **contents}, previous)
     for dest, form in shared_file.formats_of(resource).items():
         present = previous.get(dest, b"")
         is_shared = settings.keep_other_lines or shared_file.is_shared(form, dest, present)
@@ -360,7 +363,7 @@ def _judge_pool_settings(
     new, old = pool_settings.of(files[dest]), pool_settings.of(present)
     if not resource.reload.container:  # There, the paths are not those of this host.
         pool_settings.refuse_missing_files(new, old, files)
-    ask = partial(pool.setting_names, settings.console, resource.health.timeout_s)
+    ask = partial(pool.settings_in_force, settings.console, resource.health.timeout_s)
     pool_settings.refuse_unknown(new, old, ask)
 
 
@@ -512,7 +515,13 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
     settings = settings_of(resource)
     if settings is None or not settings.pgbouncer:
         return None
-    held = pool.held(settings.console, resource.reload.timeout_s)
+    try:
+        held = pool.held(settings.console, resource.reload.timeout_s)
+    except ReloadError as error:
+        if not pool_signal.is_rejection(error):
+            raise
+        # An error here would prevent the reload that can restore the login.
+        return ServiceState("pgbouncer", Activity.RUNNING, outdated="its console rejects the agent's login")
     if held is None:
         return processes.not_running(
             "pgbouncer",
@@ -535,7 +544,7 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
         return None
     timeout_s = resource.reload.timeout_s
     files = pool.expected(applied.files)
-    before = pool.held(settings.console, timeout_s)
+    before = pool_signal.held(settings.console, timeout_s)
     if before is None and settings.restart and applied.rollback and "pgbouncer" in applied.was_running:
         units.reload_by_command(settings.restart, resource, applied, "pgbouncer")
         return "pgbouncer restarted, because it has failed with the new files"

@@ -346,13 +346,13 @@ def auth_type(console: Console, timeout_s: float) -> str:
         return ""
 
 
-def setting_names(console: Console, timeout_s: float) -> set[str]:
-    """Ask the running pgbouncer which settings it has; none if there is no console that answers."""
+def settings_in_force(console: Console, timeout_s: float) -> dict[str, str]:
+    """Ask the running pgbouncer for its settings; none if there is no console that answers."""
     try:
         table = _asked(console, "SHOW CONFIG", timeout_s) if console.conninfo else ""
     except ReloadError:
-        return set()
-    return {row["key"] for row in differences.rows(table)}
+        return {}
+    return {row["key"]: row["value"] for row in differences.rows(table)}
 
 
 def weak_tls(console: Console, files: Files, timeout_s: float) -> str:
