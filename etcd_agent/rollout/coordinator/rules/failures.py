@@ -30,7 +30,8 @@ def update_failures_and_halt(decision: Decision) -> None:
     are_too_many = len(decision.failures) > decision.policy.max_failures
     if are_too_many and decision.halt is None:
         _halt_group(decision)
-    elif not are_too_many and decision.is_halted_by_own_failures:
+    elif not are_too_many and decision.is_halted_by_own_failures and not decision.progress.is_undo_in_force:
+        # A host that an undo has taken back withdraws its failure, but only ``resume`` ends that halt.
         # ``decision.halt`` stays: the halt holds until its deletion is seen.
         decision.delete(decision.paths.halt, is_guarded=True)
 
