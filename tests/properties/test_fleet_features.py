@@ -108,8 +108,15 @@ def a_fix_reaches_the_hosts_one_by_one(world):
 def a_retry_sends_a_stopped_template_out(world):
     writes_pass_a_bad_template(world)
     assert not world.operator.is_applied() and "(the templates)" in world.status()
+    loaded, judge = [], world.loaded
+
+    def note(host, resource, files):  # A host may load it and roll it back within one step.
+        loaded.append(files["template"])
+        judge(host, resource, files)
+
+    world.loaded = note
     world.retry()
-    assert world.time_until(lambda: world.template in world.values("template"), 30) <= 30
+    assert world.time_until(lambda: world.template in loaded, 30) <= 30
 
 
 def writes_after_the_trigger_wait_for_the_next_one(world):
