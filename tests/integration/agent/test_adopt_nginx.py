@@ -364,7 +364,7 @@ def test_adopt_and_put_name_the_other_readers_of_the_keys(
     assert first.adopt("--yes", "--group", "sales")[0] == 0
     first.agent.start()
     wait_until(
-        lambda: len(client.get_prefix("/_agents/rollout/sales/good/nginx/%2F").kvs) == 2, first.agent.tail
+        lambda: len(client.get_prefix("/_agents/rollout/sales/base/nginx/%2F").kvs) == 2, first.agent.tail
     )
     first.agent.close()
     for host, keys in (("solo", ["/demo/nginx"]), ("mail", ["/demo/ng"]), ("odd", 7)):
