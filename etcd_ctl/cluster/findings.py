@@ -715,9 +715,10 @@ def _rollouts(groups: Sequence[Group]) -> Iterator[Finding]:
 
 
 def _stopped_text(group: str, rollout: Progress) -> str:
-    """Say why a rollout is blocked or halted. The cause of an undo is in the finding about its held write."""
-    reason = rollout.reason.partition(", because ")[0] if rollout.blamed else rollout.reason
-    return Wording.ROLLOUT_STOPPED(name=rollout.resource, group=group, state=rollout.state, reason=reason)
+    """Say why a rollout is blocked or halted."""
+    return Wording.ROLLOUT_STOPPED(
+        name=rollout.resource, group=group, state=rollout.state, reason=rollout.reason
+    )
 
 
 def _policies(groups: Sequence[Group]) -> Iterator[Finding]:
