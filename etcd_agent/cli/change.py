@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any, NoReturn
 
 import click
@@ -87,11 +88,9 @@ def _apply(
     force: bool = False,
     patience_s: float = math.inf,
 ) -> PassOutcome:
-    def run() -> PassOutcome:
-        return applier.run(resource, read(config, store, resource), force=force)
-
+    read_keys, run = partial(read, config, store, resource), partial(applier.run, resource, force=force)
     with progress(f"applying {resource.name}"):
-        return in_turn(resource, run, waits_while_stopped=False, patience_s=patience_s)
+        return in_turn(resource, read_keys, run, waits_while_stopped=False, patience_s=patience_s)
 
 
 @click.command()

@@ -277,15 +277,17 @@ def _each_once(
 def _once(config: AgentConfig, applier: ResourceApplier, store: Store, resource: Resource) -> PassOutcome:
     from etcd_agent.cli.without_agent import in_turn
 
-    def run() -> PassOutcome:
-        try:
-            snapshot = read(config, store, resource)
-        except StoreError:
-            applier.run(resource, None, noop=config.noop)  # a pending reload needs no store
-            raise
+    def run(snapshot: Snapshot | None) -> PassOutcome:
         return applier.run(resource, snapshot, noop=config.noop)
 
-    return in_turn(resource, run, waits_while_stopped=True)
+    def read_keys() -> Snapshot:
+        try:
+            return read(config, store, resource)
+        except StoreError:
+            run(None)  # a pending reload needs no store
+            raise
+
+    return in_turn(resource, read_keys, run, waits_while_stopped=True)
 
 
 @cli.command()

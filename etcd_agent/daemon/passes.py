@@ -220,6 +220,7 @@ def answer_of(result: PassOutcome | AgentError) -> Mapping[str, Any]:
     notes = (findings.service, findings.unhealthy, *findings.warnings, *map(str, findings.held_parts))
     detail = "; ".join(filter(None, (result.error or result.detail, *notes)))
     status = _NOT_APPLIED if result.kind == WAITING else exit_status(result)
+    status = status or (_NOT_APPLIED if result.wait_reason else 0)
     return {"message": f"{message}: {detail}" if detail else message, "exit_status": status}
 
 

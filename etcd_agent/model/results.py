@@ -316,7 +316,10 @@ class PassOutcome:
     is_urgent: bool = field(default=False, kw_only=True)
     """Since the pass before, only keys that programs keep up to date have changed."""
     wait_reason: WaitReason | None = None
-    """Why the rollout group has not permitted the change; ``detail`` has it in words."""
+    """Why the rollout group has not permitted the change; ``detail`` has it in words.
+
+    With another kind than WAITING, the host has applied the keys up to ``revision``, and newer ones wait.
+    """
 
     @property
     def retry(self) -> bool:

@@ -31,7 +31,7 @@ from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.parts import HostParts
 from etcd_agent.rollout.host.steps import StepRunner
 from etcd_client import EtcdError
-from etcd_fleet.protocol.codes import ApplyKind, HostState
+from etcd_fleet.protocol.codes import ApplyKind, HostState, WaitReason
 from etcd_fleet.protocol.entries import revisions_of
 from etcd_fleet.protocol.subtrees import version_name
 
@@ -40,6 +40,7 @@ logger = logging.getLogger(__name__)
 _WAITS_S = (0.01, 0.02, 0.04, 0.08, 0.15)
 """The pauses between readings of a log that lacks the newest keys."""
 _NOT_LOGGED = "the coordinator of the group has not read the newest keys yet"
+_NOT_CUT = "newer writes wait for their rollout"
 _GONE = "the store no longer has the last good keys"
 
 
@@ -261,7 +262,10 @@ class Reconciler:
         if (self._is_log_behind and not self._has_no_effect) or not self._records.status.bundle:
             return replace(result, kind=WAITING, detail=versions.log.error or _NOT_LOGGED)
         later = [write.revision - 1 for write in versions.own(versions.log.free) if not write.bundle]
-        return replace(result, revision=min([result.revision, *later]))
+        if not later:
+            return result
+        revision = min(result.revision, *later)
+        return replace(result, revision=revision, detail=_NOT_CUT, wait_reason=WaitReason.STAGE)
 
     # --- before the wanted bundle ---
 
