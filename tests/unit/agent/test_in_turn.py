@@ -7,7 +7,6 @@ import pytest
 from etcd_agent.cli import without_agent
 from etcd_agent.daemon.passes import answer_of
 from etcd_agent.model.results import APPLIED, UNCHANGED, PassOutcome
-from etcd_agent.model.settings import Resource
 from etcd_fleet.protocol.codes import WaitReason
 
 
@@ -23,7 +22,7 @@ def last_of(monkeypatch):
     def last_of(*outcomes):
         snapshots, results = (SimpleNamespace(revision=at) for at in range(10, 99)), iter(outcomes)
         return without_agent.in_turn(
-            Resource("app", ("/app",)), snapshots.__next__, lambda _: next(results), waits_while_stopped=True
+            SimpleNamespace(name="app"), snapshots.__next__, lambda _: next(results), waits_while_stopped=True
         )
 
     return last_of
