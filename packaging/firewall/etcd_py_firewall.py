@@ -76,7 +76,12 @@ def firewall_cmd(*arguments: str) -> tuple[int, str]:
     program = shutil.which("firewall-cmd")
     if program is None:
         raise FirewallError("firewalld is not installed: there is no firewall-cmd; nothing was changed")
-    done = subprocess.run([program, *arguments], capture_output=True, text=True, timeout=LIMIT_S, check=False)
+    try:
+        done = subprocess.run(
+            [program, *arguments], capture_output=True, text=True, timeout=LIMIT_S, check=False
+        )
+    except subprocess.TimeoutExpired:
+        raise FirewallError(f"firewalld has not answered within {LIMIT_S:g} s; run this again") from None
     said = (done.stderr.strip() or done.stdout.strip()).removeprefix("Error: ")
     if done.returncode == NOT_RUNNING:
         raise FirewallError("firewalld is not running, so it closes no port; nothing was changed")

@@ -125,3 +125,12 @@ def test_the_zone_is_that_of_the_interfaces(monkeypatch, interfaces, zone):
     result = run(firewalld, monkeypatch, "open")
     assert result.stdout.startswith(f"zone {zone}: ")
     assert ("eth0 is in the zone internal" in result.stderr) == (zone == "public")
+
+
+def test_a_firewalld_that_hangs_is_named(tmp_path, monkeypatch):
+    (tmp_path / "firewall-cmd").write_text("#!/bin/sh\nexec /bin/sleep 60\n")
+    (tmp_path / "firewall-cmd").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(etcd_py_firewall, "LIMIT_S", 0.1)
+    with pytest.raises(etcd_py_firewall.FirewallError, match="has not answered"):
+        etcd_py_firewall.firewall_cmd("--state")
