@@ -6,11 +6,11 @@ import re
 from typing import NamedTuple
 
 NAME = ".expected"
-OTHER_SITE, CERTIFICATE, SOURCE = "other-site", "wrong-certificate", "source"
+OTHER_SITE, CERTIFICATE, SOURCE, NO_SCRIPT = "other-site", "wrong-certificate", "source", "no-script"
 _LINE = re.compile(
     r"(?P<scheme>https?)://(?P<host>[\w-]{1,63}(?:\.[\w-]{1,63})*|\[[0-9A-Fa-f:]+\])(?::(?P<port>[0-9]{1,5}))?"
     r"(?P<path>/[!-~]*)?[ \t]+(?P<answer>[2-5][0-9][0-9]|none|loop)"
-    rf"(?:[ \t]+(?P<word>{OTHER_SITE}|{CERTIFICATE}|{SOURCE}))?",
+    rf"(?:[ \t]+(?P<word>{OTHER_SITE}|{CERTIFICATE}|{SOURCE}|{NO_SCRIPT}))?",
     re.ASCII,
 )
 _COMMENT = re.compile(r"(?:\A|\s)#.*")
@@ -20,7 +20,8 @@ class Expectation(NamedTuple):
     """One line of the file of expected answers: a URL, and the status with which it must answer.
 
     ``number`` is the line number, and ``parts`` are the URL's scheme, host, port and path. ``word``, if any,
-    declares that another site, a worse certificate, or a file in place of an application is intended.
+    declares that another site, a worse certificate, a file in place of an application, or a request of
+    FastCGI without a script is intended.
     """
 
     number: int
@@ -50,7 +51,7 @@ def parse(content: bytes) -> list[Expectation]:
         if match is None or not 0 < int(match["port"] or 1) < 2**16:
             raise ValueError(
                 f"{number}: expected a URL, then a status, none or loop, and perhaps {OTHER_SITE}, "
-                f"{CERTIFICATE} or {SOURCE}, as in `https://shop.example/old/ 410`"
+                f"{CERTIFICATE}, {SOURCE} or {NO_SCRIPT}, as in `https://shop.example/old/ 410`"
             )
         scheme, host, path = match["scheme"], match["host"].lower(), match["path"] or "/"
         usual_port = 443 if scheme == "https" else 80

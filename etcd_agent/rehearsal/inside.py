@@ -245,7 +245,10 @@ class _VisitorOfStubs(Visitor):
         silence = asyncio.create_task(stubs.has_silent.wait())
         await asyncio.wait((sending, silence), return_when=asyncio.FIRST_COMPLETED)
         await asyncio.wait([sending], timeout=_POLL_S)  # The server may repeat an earlier request.
-        response = sending.result() if sending.done() else Response(200, backend=stubs.silent[-1])
+        if sending.done():
+            response = sending.result()
+        else:
+            response = Response(200, backend=stubs.silent[-1], names_script=stubs.names_script)
         sending.cancel()
         silence.cancel()
         number = int(text) if (text := response.headers.get(HEADER, "")).isdecimal() else -1

@@ -78,6 +78,8 @@ class Answer(NamedTuple):
     """The path for which the stub was asked."""
     etag: str = ""
     """It tells one static file from another."""
+    names_script: bool | None = None
+    """Whether the stub's request has named a script; None unless that was one of FastCGI."""
 
     @property
     def is_served(self) -> bool:

@@ -22,6 +22,8 @@ HEADER = "x-etcd-py-stub"
 """Its value is an index into ``Stubs.answered``."""
 _HTTP = re.compile(rb"[A-Z]+ ([^\s?]+)\S* HTTP/1\.")
 _QUESTION = re.compile(rb"(?s).{12}([^\0]*)\0(..)..")
+_FASTCGI = b"\1\1"
+"""The version and the type of a request's first record."""
 _TYPE_A = b"\0\1"
 _FIRST_NAMED = ipaddress.IPv4Address("198.18.128.0")
 _IP_PKTINFO = 8
@@ -33,12 +35,14 @@ class Stubs:
 
     ``answered`` has the address and the path of each HTTP request so far. ``silent`` has the addresses of
     connections in other protocols, which get no answer; if ``hangs_up`` is set, they are closed at once.
+    ``names_script`` is about the latest of those, as in ``Answer``.
     Needs a running event loop.
     """
 
     def __init__(self) -> None:
         self.answered: list[tuple[str, str]] = []
         self.silent: list[str] = []
+        self.names_script: bool | None = None
         self.has_silent = asyncio.Event()
         self.hangs_up = False
         self._loop = asyncio.get_running_loop()
@@ -116,6 +120,7 @@ class Stubs:
                 return
             elif request:
                 self.silent.append(address)
+                self.names_script = b"SCRIPT_FILENAME" in request if request.startswith(_FASTCGI) else None
                 self.has_silent.set()
             while await self._loop.sock_recv(connection, 65536):
                 continue

@@ -21,12 +21,12 @@ from etcd_agent.rehearsal.sites import (
     Site,
     Sites,
 )
-from etcd_common.expected_answers import CERTIFICATE, OTHER_SITE, SOURCE, Expectation
+from etcd_common.expected_answers import CERTIFICATE, NO_SCRIPT, OTHER_SITE, SOURCE, Expectation
 
 
 class Loss(enum.Enum):
     """How a change makes the answer to a request worse: by its status, the answering site, the
-    certificate, or by sending a file that an application server should run.
+    certificate, by sending a file that an application server should run, or by naming no script to that.
 
     The value is the word that an author writes after the status to declare that this is intended.
     """
@@ -35,6 +35,7 @@ class Loss(enum.Enum):
     OF_SITE = OTHER_SITE
     OF_CERTIFICATE = CERTIFICATE
     OF_SOURCE = SOURCE
+    OF_SCRIPT = NO_SCRIPT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,6 +90,8 @@ class Change:
         was_found = 200 in (before.end, before.after_login)
         if was_found and self._sends_script(request, before, after):
             return Loss.OF_SOURCE
+        if before.names_script and after.names_script is False:  # PHP then answers 200, with an empty page.
+            return Loss.OF_SCRIPT
         if request in self.real_files:  # A page for all missing files does not replace one of them.
             is_missing = self.old.opens_file(request) and not 300 <= after.status < 400
             return Loss.OF_STATUS if was_found and is_missing else None
@@ -185,6 +188,8 @@ def described(sites: Sites, request: Request, answer: Answer, loss: Loss | None 
         text += " by the default server" if site.match is Match.DEFAULT else " by another site"
     if loss is Loss.OF_SOURCE:
         text += " with a file's source, which an application server ran before"
+    if loss is Loss.OF_SCRIPT:
+        text += " without SCRIPT_FILENAME"
     if loss is Loss.OF_CERTIFICATE:
         text += f" with {'a wrong' if answer.certificate == Fitness.WRONG else 'an untrusted'} certificate"
     return text

@@ -35,6 +35,7 @@ class Response:
     headers: Mapping[str, str] = field(default_factory=dict)
     backend: str = ""
     backend_path: str = ""
+    names_script: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +110,7 @@ class Visitor:
             target=target,
             backend_path=response.backend_path,
             etag=response.headers.get("etag", ""),
+            names_script=response.names_script,
         )
 
     async def send(self, request: Request, further_headers: str = "") -> Response:

@@ -411,6 +411,26 @@ def test_a_script_must_not_be_served_as_a_file(tmp_path, site, old, new, is_lost
     assert not is_lost or not nginx.rehearse("sites/a", old, new, declarations_in(report)).refusal
 
 
+SCRIPT = "fastcgi_param SCRIPT_FILENAME $document_root$fastcgi_script_name;"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_lost"),
+    [
+        (SCRIPT, "", True),
+        ("fastcgi_pass", "fastcgi_param HTTPS on; fastcgi_pass", True),  # nginx then inherits no parameter
+        ("fastcgi_pass", f"fastcgi_param HTTPS on; {SCRIPT} fastcgi_pass", False),
+        ("fastcgi_pass app", "proxy_pass http://app", False),
+    ],
+)
+def test_php_must_still_be_told_its_script(tmp_path, old, new, is_lost):
+    nginx = nginx_with(tmp_path, SCRIPT + BLOG_OF_PHP)
+    write_tree(tmp_path, {"php/index.php": ""})
+    report = nginx.rehearse("sites/a", old, new, "http://a.test/ 200")
+    assert bool(report.refusal) is is_lost is ("without SCRIPT_FILENAME" in report.refusal), report
+    assert not is_lost or not nginx.rehearse("sites/a", old, new, declarations_in(report)).refusal
+
+
 def test_a_declared_sample_file_does_not_refuse_later_commits(nginx):
     line = "http://blog.test/etcd-py-any-file 200 source"
     assert not nginx.rehearse("sites/blog", "sql|", "log|sql|", line).refusal
