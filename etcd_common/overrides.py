@@ -31,7 +31,7 @@ class Override(StrEnum):
 
 
 _HELP = {
-    Override.DELETIONS: "Delete keys even if they are most of their prefix, and let the hosts accept that.",
+    Override.DELETIONS: "Delete most keys of a prefix, also on the hosts, or most users of a password file.",
     Override.OLDER_COMMIT: "Apply this commit even if a later one was applied.",
     Override.OVERWRITE: "Also take back what others have changed since the last apply.",
     Override.PLAIN: "Store a private key, or replace a sealed value, without sealing it.",
@@ -39,7 +39,7 @@ _HELP = {
     Override.FORCE: "Write a sealed value even if a host cannot open it, or its key pair was replaced.",
     Override.RETRY: "Send the stopped writes of the same part out again, together with this write.",
 }
-OF_VALUES = (Override.PLAIN, Override.CIPHERTEXT, Override.FORCE)
+OF_VALUES = (Override.DELETIONS, Override.PLAIN, Override.CIPHERTEXT, Override.FORCE)
 """The overrides of every command that writes values."""
 
 

@@ -467,6 +467,7 @@ export const CHINESE = {
   "Match case": "区分大小写",
   "a comparison did not hold": "比较条件不成立",
   "Most keys of {key} would be deleted.": "{key} 下的大部分键将被删除。",
+  "The password file {key} would lose most of its users.": "密码文件 {key} 将失去大部分用户。",
   "{key} is sealed, and would become plain text.": "{key} 已密封，此次写入会使其变为明文。",
   "{key} has a private key that must not be stored in plain text.": "{key} 含有不得以明文存储的私钥。",
   "{key} would get a placeholder instead of its content.": "{key} 将得到占位内容，而不是真正的内容。",

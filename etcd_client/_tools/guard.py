@@ -7,7 +7,7 @@ Every command that writes keys for a person asks it, before it shows a diff or s
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
@@ -20,6 +20,7 @@ from etcd_client.changeset import KeyChange
 from etcd_client.errors import SealError
 from etcd_common.display import printable
 from etcd_common.overrides import Override
+from etcd_common.password_files import count_removed_users, describe_removed_users
 from etcd_common.whole_files import has_pem_private_key, link_target
 
 FEW_DELETIONS = 3
@@ -45,6 +46,7 @@ class Code(StrEnum):
 
     MASS_DELETION = "mass-deletion"
     UNREAD_FILE = "unread-file"
+    LOST_USERS = "lost-users"
     OLDER_COMMIT = "older-commit"
     SHIFTED_LIST = "shifted-list"
     UNSEALED = "unsealed"
@@ -58,6 +60,7 @@ class Code(StrEnum):
 OVERRIDES = {
     Code.MASS_DELETION: Override.DELETIONS,
     Code.UNREAD_FILE: Override.DELETIONS,
+    Code.LOST_USERS: Override.DELETIONS,
     Code.OLDER_COMMIT: Override.OLDER_COMMIT,
     Code.SHIFTED_LIST: Override.OVERWRITE,
     Code.UNSEALED: Override.PLAIN,
@@ -139,6 +142,7 @@ def refusals(write: Write, stored: Stored) -> list[Refusal]:
         *_of_shifted_lists(write.shifted, write.staying),
         *_of_deletions(deleted, write.unread, stored),
         *(refusal for each in puts if each.key not in sealed for refusal in _of_plain_value(each, stored)),
+        *_of_password_files(each for each in puts if each.key not in sealed),
         *_of_renamed_secrets(write.changes),
         *_of_sealed_values(sealed, stored),
     )
@@ -190,6 +194,16 @@ def _of_deletions(deleted: set[bytes], unread: Mapping[bytes, str], stored: Stor
     for key in sorted(deleted.intersection(unread)):
         cause = f"{printable(key)} would be deleted, but may be in {unread[key]}, which is not read"
         yield Refusal(Code.UNREAD_FILE, key, cause)
+
+
+def _of_password_files(puts: Iterable[KeyChange]) -> Iterator[Refusal]:
+    """Yield a refusal for each password file that loses all or most of its users, as by `htpasswd -c`."""
+    for each in puts:
+        removed, total = count_removed_users(each.old_value or b"", each.value or b"")
+        if 0 < removed == total or is_mass_deletion(removed, total):
+            users = describe_removed_users(removed, total)
+            cause = f"the password file {printable(each.key)} would lose {users}"
+            yield Refusal(Code.LOST_USERS, each.key, cause)
 
 
 def _of_plain_value(change: KeyChange, stored: Stored) -> Iterator[Refusal]:

@@ -19,7 +19,7 @@ from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
-from etcd_common.overrides import OF_VALUES, Override, override_options
+from etcd_common.overrides import OF_VALUES, override_options
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import PATCH, plan_options, show_plan
@@ -130,7 +130,7 @@ def _value(keys: Keys, name: bytes) -> bytes | None:
 @SHOW_SECRETS
 @plan_options
 @PROPOSE
-@override_options(Override.DELETIONS, *OF_VALUES)
+@override_options(*OF_VALUES)
 @with_settings
 @with_delivery
 def copy(

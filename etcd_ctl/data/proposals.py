@@ -20,7 +20,7 @@ from etcd_client.proposals import NotOpen, Outdated, OwnProposal, Proposals, Rev
 from etcd_client.types import to_bytes
 from etcd_common.display import printable
 from etcd_common.display.streams import echo, styled
-from etcd_common.overrides import OF_VALUES, Override, override_options
+from etcd_common.overrides import OF_VALUES, override_options
 from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.completion import complete_key
@@ -181,7 +181,7 @@ def _document(review: Review, secrets: Secrets | None = None) -> dict[str, Any]:
 @click.option("--unverified", is_flag=True, help="Although its proposer cannot be verified. The log says so.")
 @SHOW_SECRETS
 @NOTE
-@override_options(Override.DELETIONS, *OF_VALUES)
+@override_options(*OF_VALUES)
 @with_settings
 @with_delivery
 def approve(

@@ -19,7 +19,7 @@ from etcd_client.types import Event, EventKind, KeyValue
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
-from etcd_common.overrides import OF_VALUES, Override, override_options
+from etcd_common.overrides import OF_VALUES, override_options
 from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
@@ -49,7 +49,7 @@ _NAMED = 20
 @plan_options
 @IN_PARTS
 @PROPOSE
-@override_options(Override.DELETIONS, *OF_VALUES)
+@override_options(*OF_VALUES)
 @EXACT
 @with_selection
 @with_settings

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 
 from etcd_client._tools.secrets import Secrets
 from etcd_common.display import printable
 from etcd_common.display.streams import echo, styled
+from etcd_common.password_files import count_removed_users, describe_removed_users
 from etcd_common.textfiles.differences import unified_diff
-
-# A line of a password file. The hash names its scheme, or has the 13 characters of DES.
-_LOGIN = re.compile(rb"(?m)^([^#:\s][^:\n]*):(?:\$[\w,=]+\$|\{\w+\}|[./a-zA-Z0-9]{13}(?=:|\r?$))")
 
 
 def difference(
@@ -48,9 +45,9 @@ def hidden_changes(
     if old is None or new is None or secrets.parts(key, old) == secrets.parts(key, new):
         return
     yield f"# {name}: a secret has changed; --show-secrets shows it"
-    users = set(_LOGIN.findall(old))
-    if removed := users - {line.partition(b":")[0] for line in new.splitlines()}:
-        count = f"{len(removed)} of its {len(users)} users" if len(users) > 1 else "its only user"
+    removed, total = count_removed_users(old, new)
+    if removed:
+        count = describe_removed_users(removed, total)
         yield f"# {name}: the change removes {count}, who can then no longer log in"
 
 

@@ -15,6 +15,7 @@ const SHOWN_REFUSALS = 3;
 /** By the codes of the guard of writes. */
 const REFUSALS: Record<string, Text | undefined> = {
   "mass-deletion": "Most keys of {key} would be deleted.",
+  "lost-users": "The password file {key} would lose most of its users.",
   unsealed: "{key} is sealed, and would become plain text.",
   "private-key": "{key} has a private key that must not be stored in plain text.",
   "stand-in": "{key} would get a placeholder instead of its content.",

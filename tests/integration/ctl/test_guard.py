@@ -43,6 +43,10 @@ def numbered(count, name="k"):
     return {f"/shop/{name}{number}": "1" for number in range(count)}
 
 
+def users(names):
+    return "\n".join(f"{name}:$apr1$salt$hunter2" for name in names)
+
+
 class Case(NamedTuple):
     """change: None deletes a key. cause: a part of the refusal; "" if the change is good."""
 
@@ -63,6 +67,12 @@ CASES = {
     "half of the keys": Case(numbered(8), dict.fromkeys(numbered(4))),
     "three keys": Case(numbered(4), dict.fromkeys(numbered(3))),
     "a subfolder": Case(numbered(5) | numbered(4, "old/"), dict.fromkeys(numbered(4, "old/"))),
+    "all users": Case({KEY: users("ab")}, {KEY: users("c")}, "2 of its 2 users", "--allow-deletions"),
+    "the only user": Case({KEY: users("a")}, {KEY: users("b")}, "its only user", "--allow-deletions"),
+    "most users": Case({KEY: users("abcde")}, {KEY: users("e")}, "4 of its 5 users", "--allow-deletions"),
+    "some users": Case({KEY: users("abcd")}, {KEY: users("de")}),
+    "a new password": Case({KEY: users("a")}, {KEY: "a:{SHA}other"}),
+    "no password file": Case({KEY: "db:{PORT}x\nimage: a"}, {KEY: "other"}),
     "plain for sealed": Case({KEY: sealed()}, {KEY: "hunter2"}, "would become plain text", "--allow-plain"),
     "empty for sealed": Case({KEY: sealed()}, {KEY: ""}, "would become empty", "--allow-plain"),
     "renamed to plain": Case(
