@@ -53,6 +53,7 @@ _LETTERS = re.compile(r"[^\W\d_]+")
 _OWN_PACKAGES = ("etcd_agent", "etcd_agent_plugins")
 _PHRASE = re.compile(r"\w[^%\n]* [^%\n]*\w")  # "%" begins a placeholder of a log line
 _BEFORE_PHRASE = ": "
+_BETWEEN_PHRASES = (" ", "; ", ", ")
 _LIST = re.compile(r"[\w+-]+(?:(?:, | or | and )[\w+-]+)+")
 _LIST_ITEM = re.compile(r"(?!(?:or|and) )(?<![\w+-])[\w+-]+")
 _COMMON = frozenset(("true", "false", "null", "none", "yes", "off"))
@@ -109,7 +110,8 @@ class Secrets:
             if not any(hidden[max(0, start - 1) : start] + hidden[end : end + 1]):
                 hidden[start:end] = [False] * (end - start)
         runs = itertools.groupby(zip(hidden, text, strict=True), key=lambda pair: pair[0])
-        return "".join(MASK if is_hidden else "".join(each for _, each in run) for is_hidden, run in runs)
+        parts = ((is_hidden, "".join(each for _, each in run)) for is_hidden, run in runs)
+        return "".join(MASK if is_hidden and part not in _BETWEEN_PHRASES else part for is_hidden, part in parts)
 
     def _places(self, text: str) -> Iterator[tuple[int, int]]:
         pieces, words = self._index

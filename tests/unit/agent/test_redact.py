@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from etcd_agent import Activity, ServiceState
 from etcd_agent.daemon import logs
-from etcd_agent.errors import AgentError, CheckError, ReloadError
+from etcd_agent.errors import SEE_THE_LOG, AgentError, CheckError, ReloadError
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.masking.redact import MASK, Secrets, masked
 from etcd_agent.model.results import Event, Problem, State
@@ -244,3 +244,8 @@ cmd = "false"
         config.resources[0], snapshot({"/a": '{"user": "pgbouncer", "password": "hunter2"}'})
     )
     assert known is not None and known.masked("pgbouncer: not hunter2") == f"pgbouncer: not {MASK}"
+
+
+def test_nothing_is_masked_between_two_phrases_of_the_agent():
+    text = f"{ReloadError.summary}; {SEE_THE_LOG}"
+    assert Secrets(lambda: [b"; the agent writes this file"], list).masked(text) == text
