@@ -111,7 +111,9 @@ class Secrets:
                 hidden[start:end] = [False] * (end - start)
         runs = itertools.groupby(zip(hidden, text, strict=True), key=lambda pair: pair[0])
         parts = ((is_hidden, "".join(each for _, each in run)) for is_hidden, run in runs)
-        return "".join(MASK if is_hidden and part not in _BETWEEN_PHRASES else part for is_hidden, part in parts)
+        return "".join(
+            MASK if is_hidden and part not in _BETWEEN_PHRASES else part for is_hidden, part in parts
+        )
 
     def _places(self, text: str) -> Iterator[tuple[int, int]]:
         pieces, words = self._index

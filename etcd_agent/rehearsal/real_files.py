@@ -34,7 +34,7 @@ def at_risk(
     ``moved`` has the old and the new file of each sample that leads elsewhere. ``files`` are the new ones.
     """
     listing, deadline_s = cache(_files_below), time.monotonic() + _SEARCH_S
-    searches = itertools.chain(_scripts(change, listing, files), _missing(change, moved, listing, files))
+    searches = itertools.chain(_withheld(change, listing, files), _missing(change, moved, listing, files))
     found: dict[Request, Request] = {}
     left_out = []
     for sample, requests in searches:
@@ -48,8 +48,8 @@ def at_risk(
     return found, left_out
 
 
-def _scripts(change: Change, listing: _Listing, files: Files) -> Iterator[tuple[Request, Iterable[Request]]]:
-    """Yield for each sample the files whose paths went to an application server, and no longer do.
+def _withheld(change: Change, listing: _Listing, files: Files) -> Iterator[tuple[Request, Iterable[Request]]]:
+    """Yield for each sample the files that the site withheld, as for an application server, and now sends.
 
     An application that gets all paths below a prefix may give some to a new location, as for its images.
     """
@@ -57,15 +57,15 @@ def _scripts(change: Change, listing: _Listing, files: Files) -> Iterator[tuple[
     def search(sample: Request, folder: str, least: Match) -> Iterator[Request]:
         added = (path for path, state in files.items() if state and path.startswith(f"{folder}/"))
         for request, path in _requests(sample, folder, [*added, *listing(folder)]):
-            match = change.old.application_match(request)
-            is_script = match is not None and match >= least
-            if is_script and files.get(path, True) and change.new.file_of(request) == path:
+            match = change.old.withholding_match(request)
+            is_withheld = match is not None and match >= least
+            if is_withheld and files.get(path, True) and change.new.file_of(request) == path:
                 yield request
 
     known = set(change.old.samples())
     for sample in dict.fromkeys(change.new.samples()):
-        rules = change.old.application_rules(sample)
-        if rules and rules != change.new.application_rules(sample) and (file := change.new.file_of(sample)):
+        rules = change.old.withholding_rules(sample)
+        if rules and rules != change.new.withholding_rules(sample) and (file := change.new.file_of(sample)):
             least = Match.DEFAULT if sample in known else Match.PATTERN
             yield sample, search(sample, os.path.dirname(file), least)
 

@@ -151,13 +151,14 @@ class Sites:
     """The file that the server opens for a request: "" if it opens none, and None if that is unknown."""
     opens_file: Callable[[Request], bool] = lambda request: False
     """Whether the server first tries the file under the request's own path, in whichever directory."""
-    application_match: Callable[[Request], Match | None] = lambda request: None
-    """How the request's location is chosen, if it passes to an application server such as one of FastCGI.
+    withholding_match: Callable[[Request], Match | None] = lambda request: None
+    """How the request's location is chosen, if that withholds its files from visitors.
 
+    It then passes them to an application server such as one of FastCGI, or answers as if there were none.
     ``Match.DEFAULT`` stands for a prefix.
     """
-    application_rules: Callable[[Request], Sequence[object]] = lambda request: ()
-    """The rules by which the request's site chooses between files and application servers, if it has any."""
+    withholding_rules: Callable[[Request], Sequence[object]] = lambda request: ()
+    """The rules by which the request's site decides which files it sends, if it withholds any."""
     program: Callable[[], Program] | None = None
     """None if the server cannot be run beside the real one."""
     backends: Mapping[str, str] = field(default_factory=dict)

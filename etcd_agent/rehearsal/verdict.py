@@ -23,10 +23,12 @@ from etcd_agent.rehearsal.sites import (
 )
 from etcd_common.expected_answers import CERTIFICATE, NO_SCRIPT, OTHER_SITE, SOURCE, Expectation
 
+_HIDING = (404, 410, NO_ANSWER)
+
 
 class Loss(enum.Enum):
     """How a change makes the answer to a request worse: by its status, the answering site, the
-    certificate, by sending a file that an application server should run, or by naming no script to that.
+    certificate, by sending a file that the site withheld, or by naming no script to FastCGI.
 
     The value is the word that an author writes after the status to declare that this is intended.
     """
@@ -54,7 +56,7 @@ class Change:
     is_return: bool = False
     """The new files were in use before. Nothing is then a loss, but the declared URLs are still tested."""
     real_files: Mapping[Request, Request] = field(default_factory=dict)
-    """Requests for files that the new directory lacks, or that an application server got before.
+    """Requests for files that the new directory lacks, or that the site withheld before.
 
     Each has the request for a sample, which stands for it in reports and declarations.
     """
@@ -85,11 +87,11 @@ class Change:
         return line.answer == word_for(status)
 
     def _loss(self, request: Request, before: Answer, after: Answer) -> Loss | None:
+        was_found = 200 in (before.end, before.after_login)
+        if (was_found or before.end in _HIDING) and self._sends_withheld_file(request, before, after):
+            return Loss.OF_SOURCE
         if not (before.is_served or before.is_refused) or after.is_maintenance or after.end == 429:
             return None
-        was_found = 200 in (before.end, before.after_login)
-        if was_found and self._sends_script(request, before, after):
-            return Loss.OF_SOURCE
         if before.names_script and after.names_script is False:  # PHP then answers 200, with an empty page.
             return Loss.OF_SCRIPT
         if request in self.real_files:  # A page for all missing files does not replace one of them.
@@ -125,13 +127,13 @@ class Change:
         least = Fitness.UNTRUSTED if before.certificate is None else before.certificate
         return Loss.OF_CERTIFICATE if after.certificate is not None and after.certificate < least else None
 
-    def _sends_script(self, request: Request, before: Answer, after: Answer) -> bool:
-        """Whether the answer is now the file under a path that went to an application server."""
+    def _sends_withheld_file(self, request: Request, before: Answer, after: Answer) -> bool:
+        """Whether the answer is now the file under a path that went to an application, or was hidden."""
         if request.path.endswith("/") or not (request in self.real_files or request in self.old.requests):
             return False
         is_file = after.etag not in ("", before.etag) if self.has_real_backends else not after.backend
         is_sent = is_file and 200 in (after.status, after.after_login)
-        return is_sent and self.old.application_match(request) is not None and self.new.opens_file(request)
+        return is_sent and self.old.withholding_match(request) is not None and self.new.opens_file(request)
 
     def _is_other_site(self, old: Site, new: Site, before: Answer, after: Answer) -> bool:
         if old.marks:
@@ -187,7 +189,7 @@ def described(sites: Sites, request: Request, answer: Answer, loss: Loss | None 
     if loss is Loss.OF_SITE and (site := sites.site_of(request)):
         text += " by the default server" if site.match is Match.DEFAULT else " by another site"
     if loss is Loss.OF_SOURCE:
-        text += " with a file's source, which an application server ran before"
+        text += " with the text of a file that was hidden or run before"
     if loss is Loss.OF_SCRIPT:
         text += " without SCRIPT_FILENAME"
     if loss is Loss.OF_CERTIFICATE:

@@ -21,7 +21,8 @@ from .configuration import Configuration, Directive
 
 _APPLICATION_PASSES = ("fastcgi_pass", "uwsgi_pass", "scgi_pass")
 _PASSES = ("proxy_pass", *_APPLICATION_PASSES)
-_CHOICES_OF_FILES = ("root", "alias", "try_files", "rewrite", "return", *_PASSES)
+_CHOICES_OF_FILES = ("root", "alias", "try_files", "rewrite", "return", "internal", *_PASSES)
+_HIDING_STATUSES = ("404", "410", "444")
 _LISTEN = re.compile(
     r"(?P<host>\[[0-9A-Fa-f.]*(?::[0-9A-Fa-f.]*){2,7}\]|\*|[\w.-]+)(?::(?P<port>[0-9]{1,5}))?"
 )
@@ -245,23 +246,30 @@ class SiteMap:
         is_rewritten = any(matches(word, path) for line in rewrites for word in line.arguments[:1])
         return is_rewritten or self._words([location], "try_files")[:1] not in ([], ["$uri"])
 
-    def application_modifier(self, server: Directive, path: str) -> str | None:
-        """Return the modifier of a path's location, such as "~"; None unless it passes to an application."""
+    def withholding_modifier(self, server: Directive, path: str) -> str | None:
+        """Return the modifier of a path's location, such as "~"; None unless that withholds its files."""
         location = self._location_for(server, path)
-        return _pattern_of(location)[0] if location and self._has_application(location) else None
+        return _pattern_of(location)[0] if location and self._withholds_files(location) else None
 
-    def application_rules(self, server: Directive) -> list[object]:
-        """Return the lines that choose between files and application servers; none without such a server."""
+    def withholding_rules(self, server: Directive) -> list[object]:
+        """Return the lines that decide which files are sent; none if no location withholds any."""
         blocks = [server, *(each for *_, each in self._locations(server))]
-        if not any(map(self._has_application, blocks)):
+        if not any(map(self._withholds_files, blocks[1:])):
             return []
         return [
-            (block.arguments, [self._words([block], name) for name in _CHOICES_OF_FILES]) for block in blocks
+            (
+                block.arguments,
+                [[it.arguments for it in self._lines(block, name)] for name in _CHOICES_OF_FILES],
+            )
+            for block in blocks
         ]
 
-    def _has_application(self, location: Directive) -> bool:
+    def _withholds_files(self, location: Directive) -> bool:
+        """Whether a location passes its files to an application server, or pretends not to have them."""
         blocks = (location, *self._lines(location, "if"))
-        return any(self._lines(block, name) for block in blocks for name in _APPLICATION_PASSES)
+        is_run = any(self._lines(block, name) for block in blocks for name in _APPLICATION_PASSES)
+        is_hidden = any(status in _HIDING_STATUSES for status in self._words([location], "return")[:1])
+        return is_run or is_hidden or bool(self._lines(location, "internal"))
 
     def bypassing_paths(self, server: Directive) -> Iterator[str]:
         """Yield paths that a regular expression takes away from a folder that may refuse them."""
@@ -342,6 +350,10 @@ class SiteMap:
         statuses = {word for it in (block, *self._lines(block, "if")) for word in self._words([it], "return")}
         is_denied = "all" in self._words((*block.blocks, block), "deny")
         return is_denied or self._refuses(block) or not statuses.isdisjoint(("401", "403"))
+
+    def may_refuse_at(self, server: Directive, path: str) -> bool:
+        """Whether a stranger may get 401 or 403 for a path."""
+        return self._may_refuse(self._location_for(server, path) or server)
 
     def limits_at(self, server: Directive, path: str) -> tuple[int, ...]:
         """Return the statuses from 500 with which nginx refuses too many requests for a path."""

@@ -40,10 +40,16 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
         front_pages.setdefault(rehearsing.Request(asked, hosts[0] or asked.host), server)
         refused = dict(sites.refused_patterns(server))
         unasked += (f"the location in {location.where}" for location, paths in refused.items() if not paths)
-        samples = {"/", *sites.sample_paths(server), *sites.rule_paths(server), *chain(*refused.values())}
-        if len(samples) > _MOST_PATHS:
-            unasked.append(f"{len(samples) - _MOST_PATHS} paths of the site in {server.where}")
-        paths = sorted(samples, key=lambda path: (len(path), path))[:_MOST_PATHS]
+        named = {"/", *sites.sample_paths(server)}
+        paths = sorted({*named, *sites.rule_paths(server), *chain(*refused.values())})
+        paths.sort(key=len)
+        if len(paths) > _MOST_PATHS:
+            unasked.append(f"{len(paths) - _MOST_PATHS} paths of the site in {server.where}")
+            # One expression can give dozens of short paths, which must not crowd out a location's login.
+            paths.sort(
+                key=lambda path: (path != "/", path not in named, not sites.may_refuse_at(server, path))
+            )
+            del paths[_MOST_PATHS:]
         for host, path in (*((host, "/") for host in hosts), *((hosts[0], path) for path in paths)):
             request = rehearsing.Request(asked, host or asked.host, quote(path, errors="surrogateescape"))
             requests.setdefault(request, server.file.real)
@@ -61,8 +67,8 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
         ],
         file_of=choice.file_of,
         opens_file=choice.opens_file,
-        application_match=choice.application_match,
-        application_rules=choice.application_rules,
+        withholding_match=choice.withholding_match,
+        withholding_rules=choice.withholding_rules,
         site_of=choice.site_of,
         limits_of=choice.limits_of,
         looks_for_file=choice.looks_for_file,
@@ -158,9 +164,9 @@ class _Choice:
         server = self._server_of(request)
         return server is not None and self._sites.opens_file(server, _path_of(request))
 
-    def application_match(self, request: rehearsing.Request) -> rehearsing.Match | None:
+    def withholding_match(self, request: rehearsing.Request) -> rehearsing.Match | None:
         server = self._server_of(request)
-        match self._sites.application_modifier(server, _path_of(request)) if server else None:
+        match self._sites.withholding_modifier(server, _path_of(request)) if server else None:
             case None:
                 return None
             case "=":
@@ -169,9 +175,9 @@ class _Choice:
                 return rehearsing.Match.PATTERN
         return rehearsing.Match.DEFAULT
 
-    def application_rules(self, request: rehearsing.Request) -> Sequence[object]:
+    def withholding_rules(self, request: rehearsing.Request) -> Sequence[object]:
         server = self._server_of(request)
-        return self._sites.application_rules(server) if server else ()
+        return self._sites.withholding_rules(server) if server else ()
 
     def _server_of(self, request: rehearsing.Request) -> Directive | None:
         listeners = self._sites.reached_at(request.listener.host, request.listener.port)

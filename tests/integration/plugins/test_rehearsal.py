@@ -411,6 +411,38 @@ def test_a_script_must_not_be_served_as_a_file(tmp_path, site, old, new, is_lost
     assert not is_lost or not nginx.rehearse("sites/a", old, new, declarations_in(report)).refusal
 
 
+HIDING = r"""root TOP/site; location ^~ /.git { return 404; } location ~ \.inc$ { return 444; }
+location /paid/ { internal; } location /gone/ { return 410; }"""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_lost"),
+    [
+        ("/.git", "/.gti", True),
+        ("inc$", "ini$", True),
+        ("internal;", "", True),
+        ("location /paid/", "location ^~ /lib/ { } location /paid/", True),
+        ("return 404", "deny all", False),
+        ("location /gone/ { return 410; }", "", False),
+        ("location /paid/", "location /new/ { } location /paid/", False),
+    ],
+)
+def test_a_hidden_file_must_stay_hidden(tmp_path, old, new, is_lost):
+    nginx = nginx_with(tmp_path, HIDING)
+    names = ("index.html", ".git/config", "lib/unguessable.inc", "paid/a.pdf", "new/a.txt")
+    write_tree(tmp_path, {f"site/{name}": "" for name in names})
+    report = nginx.rehearse("sites/a", old, new)
+    assert bool(report.refusal) is is_lost and "unguessable" not in str(report), report
+    assert not is_lost or not nginx.rehearse("sites/a", old, new, declarations_in(report)).refusal
+
+
+def test_a_login_is_asked_however_many_paths_the_site_has(tmp_path):
+    others = "".join(f"location = /{number} {{ return 200; }}" for number in range(60))
+    login = "auth_basic a; auth_basic_user_file TOP/www/about.html;"
+    nginx = nginx_with(tmp_path, f"root TOP/www; {others} location = /about.html {{ {login} }}")
+    assert "/about.html: 401 -> 200" in nginx.rehearse("sites/a", login, "").refusal
+
+
 SCRIPT = "fastcgi_param SCRIPT_FILENAME $document_root$fastcgi_script_name;"
 
 
