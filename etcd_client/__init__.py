@@ -13,10 +13,6 @@
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from etcd_client import compare, ops
-from etcd_client.client import Client
-from etcd_client.connection.srv import Srv
-from etcd_client.connection.transport import Transport
 from etcd_client.errors import (
     BadAnswer,
     Closed,
@@ -61,7 +57,10 @@ from etcd_client.types import (
 )
 
 if TYPE_CHECKING:
-    from etcd_client import registry
+    from etcd_client import compare, ops, registry
+    from etcd_client.client import Client
+    from etcd_client.connection.srv import Srv
+    from etcd_client.connection.transport import Transport
     from etcd_client.follow import Follow, Listing
     from etcd_client.lease import Lease
     from etcd_client.live import Changes, LiveConfig, Snapshot
@@ -134,9 +133,12 @@ __all__ = [
     "registry",
 ]
 
-# What not every program needs is imported when it is first named: a command that reads a key does without.
+# What not every program needs is imported when it is first named. Some need only the errors and the types.
 _LATER = {
-    **dict.fromkeys(("follow", "lease", "live", "registry", "watch"), ""),
+    **dict.fromkeys(("compare", "follow", "lease", "live", "ops", "registry", "watch"), ""),
+    "Client": "client",
+    "Srv": "connection.srv",
+    "Transport": "connection.transport",
     "Lease": "lease",
     "Watch": "watch",
     "Lock": "recipes.lock",
@@ -156,3 +158,7 @@ def __getattr__(name: str) -> Any:
     value = getattr(module, name) if _LATER[name] else module
     globals()[name] = value
     return value
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

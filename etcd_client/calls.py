@@ -17,8 +17,9 @@ from etcd_client._fork import ProcessLock
 from etcd_client.arguments import check, check_given
 from etcd_client.compare import Compare
 from etcd_client.connection.auth import Credentials, GivenToken, Tokens
+from etcd_client.connection.endpoints import parse_endpoints
 from etcd_client.connection.runtime import Runtime, Scope, With
-from etcd_client.connection.session import BaseSession, parse_endpoints, parsed
+from etcd_client.connection.session import BaseSession, parsed
 from etcd_client.connection.srv import Srv
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import AsyncTransport, Transport

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Any
 
-from etcd_agent.daemon.http import order
+from etcd_agent.daemon.control_client import order
 from etcd_agent.daemon.passes import limit_s
 from etcd_agent.disk.locks import is_locked
 from etcd_agent.errors import AgentError

@@ -31,7 +31,7 @@ from etcd_agent.cli.support import (
 from etcd_agent.cli.terminal import echo, json_option, progress
 from etcd_agent.cli.without_agent import OTHERS_GO_FIRST, group_applier, in_turn
 from etcd_agent.daemon import logs, passes
-from etcd_agent.daemon.http import order
+from etcd_agent.daemon.control_client import order
 from etcd_agent.daemon.passes import answer_of, applier_of
 from etcd_agent.disk.locks import is_locked, state_lock
 from etcd_agent.errors import FILES_STAY, AgentError, HealthError

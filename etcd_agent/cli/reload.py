@@ -6,7 +6,7 @@ import click
 
 from etcd_agent.cli.support import LoadConfig
 from etcd_agent.cli.terminal import echo
-from etcd_agent.daemon.http import order
+from etcd_agent.daemon.control_client import order
 from etcd_agent.disk.locks import state_dir_of
 from etcd_agent.errors import ConfigError
 

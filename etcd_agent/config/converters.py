@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from etcd_agent.config import toml_table as tables
-from etcd_client.connection.session import parse_endpoints
+from etcd_client.connection.endpoints import parse_endpoints
 
 logger = logging.getLogger(__name__)
 

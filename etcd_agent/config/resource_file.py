@@ -32,8 +32,6 @@ from etcd_agent.model.settings import (
     Template,
     Wait,
 )
-from etcd_agent.process import commands
-from etcd_client.layers import spellings
 
 _RESOURCE_TABLES = (
     "template",
@@ -199,9 +197,13 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
 
 def on_host(resource: Resource, host_id: str, labels: Mapping[str, str]) -> Resource:
     """The resource with the layers of this host. Raises ValueError for a label that it lacks."""
+    if not resource.layer_patterns:
+        return resource
+    from etcd_client.layers import spellings  # slow to import
+
     spelled = [spellings(pattern, host_id, labels) for pattern in resource.layer_patterns]
     layers = tuple(name for names in spelled for name in names)
-    return replace(resource, layers=layers, prefix=spelled[0][-1]) if layers else resource
+    return replace(resource, layers=layers, prefix=spelled[0][-1])
 
 
 @tables.accepts(type="array", items={"type": "string"}, description="Prefixes; a later one wins.")
@@ -418,6 +420,8 @@ def named_reloads(table: Table, timeout_s: float) -> dict[str, Reload]:
     """``[reloads.NAME]`` of agent.toml: reloads that several resources share."""
     found: dict[str, Reload] = {}
     for name in table.keys():  # noqa: SIM118 (Table is no dict)
+        from etcd_agent.process import commands  # slow to import
+
         reload = found[name] = replace(_own_reload(table.table(name), timeout_s), name=name)
         if not reload.configured:
             raise table.error(f"reloads.{name}: expected cmd or unit", name)

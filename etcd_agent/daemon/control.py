@@ -10,7 +10,8 @@ from dataclasses import asdict, dataclass, field
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Protocol
 
-from etcd_agent.daemon.http import CONTROL, Listener, Page
+from etcd_agent.daemon.control_client import CONTROL
+from etcd_agent.daemon.http import Listener, Page
 from etcd_agent.daemon.status import AgentStatus, summary
 from etcd_agent.errors import AgentError, ConfigError
 from etcd_agent.model.settings import AgentConfig

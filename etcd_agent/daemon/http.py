@@ -7,7 +7,6 @@ No endpoint contains a value from the store. Other hosts can reach only ``/metri
 
 from __future__ import annotations
 
-import http.client
 import http.server
 import json
 import logging
@@ -20,13 +19,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
-from urllib.parse import parse_qsl, urlencode, urlsplit
+from urllib.parse import parse_qsl, urlsplit
 
-from etcd_agent.errors import AgentError, ConfigError, FilesError
+from etcd_agent.daemon.control_client import reachable
+from etcd_agent.errors import AgentError, ConfigError
 
 logger = logging.getLogger(__name__)
 
-CONTROL = "control.sock"
 MAX_CONNECTIONS = 32
 """Of one TCP address; each has a thread."""
 _LIMIT_S = 5.0
@@ -109,7 +108,7 @@ class _UnixServer(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
         path = str(self.server_address)
         if os.path.exists(path):
             os.unlink(path)
-        with _reachable(path) as address:
+        with reachable(path) as address:
             self.socket.bind(address)
             _make_private(address)
 
@@ -121,20 +120,6 @@ def _make_private(path: str) -> None:
         os.chmod(f"/proc/self/fd/{descriptor}", 0o600)
     finally:
         os.close(descriptor)
-
-
-class _reachable:
-    """A short address for a socket's path, through the descriptor of its directory."""
-
-    def __init__(self, path: str) -> None:
-        self._directory, self._name = os.path.split(path)
-
-    def __enter__(self) -> str:
-        self._descriptor = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        return f"/proc/self/fd/{self._descriptor}/{self._name}"
-
-    def __exit__(self, *exception: object) -> None:
-        os.close(self._descriptor)
 
 
 def _handler(pages: Pages, orders: Orders) -> type[http.server.BaseHTTPRequestHandler]:
@@ -174,33 +159,3 @@ def _handler(pages: Pages, orders: Orders) -> type[http.server.BaseHTTPRequestHa
             logger.debug("HTTP endpoints: " + format, *arguments)
 
     return Handler
-
-
-def order(state_dir: str, path: str, arguments: Mapping[str, str], limit_s: float) -> dict[str, Any]:
-    """Send an order to the running agent and return its answer. Raises FilesError if the agent
-    cannot be reached.
-    """
-    return _request(state_dir, "POST", f"{path}?{urlencode(arguments)}", limit_s)
-
-
-def present_status(state_dir: str, limit_s: float) -> dict[str, Any]:
-    """The status that the running agent has now. Raises FilesError if it does not answer."""
-    return _request(state_dir, "GET", "/status", limit_s)
-
-
-def _request(state_dir: str, method: str, target: str, limit_s: float) -> dict[str, Any]:
-    connection = http.client.HTTPConnection("localhost", timeout=limit_s)
-    try:
-        connection.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        connection.sock.settimeout(limit_s)
-        with _reachable(f"{state_dir}/{CONTROL}") as address:
-            connection.sock.connect(address)
-        connection.request(method, target)
-        answer = json.loads(connection.getresponse().read())
-    except (OSError, http.client.HTTPException, ValueError) as error:
-        raise FilesError(f"{state_dir}/{CONTROL}: the running agent does not answer: {error}") from error
-    finally:
-        connection.close()
-    if not isinstance(answer, dict):
-        raise FilesError(f"{state_dir}/{CONTROL}: the answer is not valid")
-    return answer

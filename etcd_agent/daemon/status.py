@@ -131,10 +131,10 @@ def present_status(state_dir: str) -> AgentStatus:
 
     Raises FilesError if it does not answer.
     """
-    from etcd_agent.daemon import http  # slow to import
+    from etcd_agent.daemon import control_client  # slow to import
 
     try:
-        return _parse(http.present_status(state_dir, _ASK_LIMIT_S))
+        return _parse(control_client.present_status(state_dir, _ASK_LIMIT_S))
     except (ValueError, KeyError, TypeError) as error:
         raise FilesError(f"the answer of the running agent is not a status: {error}") from error
 

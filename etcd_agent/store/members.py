@@ -8,7 +8,7 @@ from pathlib import Path
 
 from etcd_agent.model.settings import AgentConfig
 from etcd_client import Client, EtcdError
-from etcd_client.connection.session import parse_endpoints
+from etcd_client.connection.endpoints import parse_endpoints
 from etcd_fleet.setup import files
 
 logger = logging.getLogger(__name__)

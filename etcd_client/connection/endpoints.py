@@ -9,8 +9,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable
 from math import inf
+from urllib.parse import urlsplit
 
 from etcd_client._fork import ProcessLock
+from etcd_client.arguments import all_of
 from etcd_client.errors import Unreachable
 
 logger = logging.getLogger(__name__)
@@ -24,6 +26,33 @@ _AVOIDED_S = 30.0
 
 Find = Callable[[float], Iterable[str]]
 """The URLs that DNS has now. The argument is the time limit in seconds. Raises LookupError."""
+
+
+def parse_endpoints(endpoints: str | Iterable[str]) -> tuple[str, ...]:
+    """`http(s)://host:port` URLs from a list or a comma-separated string; `host:port` means http.
+
+    Raises ValueError that names the endpoint which cannot be used, TypeError for what is no text.
+    """
+    parts = endpoints.split(",") if isinstance(endpoints, str) else all_of("endpoints", endpoints, str, "str")
+    urls = tuple(dict.fromkeys(_endpoint_url(part.strip()) for part in parts if part.strip()))
+    if not urls:
+        raise ValueError("no endpoint given: expected at least one URL such as http://127.0.0.1:2379")
+    return urls
+
+
+def _endpoint_url(text: str) -> str:
+    url = text if "://" in text else f"http://{text}"
+    expected = "expected http://HOST:PORT, https://HOST:PORT or HOST:PORT"
+    try:
+        parts = urlsplit(url)
+        port = parts.port
+    except ValueError as error:
+        raise ValueError(f"endpoint {text!r}: {error}; {expected}") from None
+    if parts.scheme not in ("http", "https") or not parts.hostname or parts.query or parts.fragment:
+        raise ValueError(f"endpoint {text!r}: {expected}")
+    if parts.username is not None or parts.path not in ("", "/"):
+        raise ValueError(f"endpoint {text!r}: {expected}, without user name or path")
+    return f"{parts.scheme}://{parts.netloc}" if port else f"{parts.scheme}://{parts.netloc}:2379"
 
 
 class Endpoints:

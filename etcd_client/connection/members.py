@@ -6,9 +6,10 @@ from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 
+from etcd_client.connection.endpoints import parse_endpoints
 from etcd_client.connection.pages import Pages
 from etcd_client.connection.profiles import Profile
-from etcd_client.connection.session import Session, parse_endpoints
+from etcd_client.connection.session import Session
 from etcd_client.connection.tls import Tls
 from etcd_client.errors import EtcdError, InputError
 

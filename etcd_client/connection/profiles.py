@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
-from etcd_client.connection.session import parse_endpoints
+from etcd_client.connection.endpoints import parse_endpoints
 from etcd_client.errors import InputError
 
 MEMBER = Path("/etc/etcd-py/profiles/member.json")

@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 import logging
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
@@ -20,9 +20,8 @@ from functools import partial
 from math import inf
 from random import Random
 from typing import Any, TypeVar
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
-from etcd_client.arguments import all_of
 from etcd_client.connection.auth import CommonNameRefused, Tokens, header_of, is_about_the_token
 from etcd_client.connection.endpoints import Endpoints, Find
 from etcd_client.connection.history import History
@@ -76,33 +75,6 @@ _NO_SUCH_PATH = (404, "Not Found")
 # etcd's words for a client certificate with a common name (server/embed/serve.go).
 REFUSED_NAME = "CommonName of client sending a request against gateway"
 _operation_ends_at_s: ContextVar[float] = ContextVar("etcd_client.operation_ends_at_s", default=inf)
-
-
-def parse_endpoints(endpoints: str | Iterable[str]) -> tuple[str, ...]:
-    """`http(s)://host:port` URLs from a list or a comma-separated string; `host:port` means http.
-
-    Raises ValueError that names the endpoint which cannot be used, TypeError for what is no text.
-    """
-    parts = endpoints.split(",") if isinstance(endpoints, str) else all_of("endpoints", endpoints, str, "str")
-    urls = tuple(dict.fromkeys(_endpoint_url(part.strip()) for part in parts if part.strip()))
-    if not urls:
-        raise ValueError("no endpoint given: expected at least one URL such as http://127.0.0.1:2379")
-    return urls
-
-
-def _endpoint_url(text: str) -> str:
-    url = text if "://" in text else f"http://{text}"
-    expected = "expected http://HOST:PORT, https://HOST:PORT or HOST:PORT"
-    try:
-        parts = urlsplit(url)
-        port = parts.port
-    except ValueError as error:
-        raise ValueError(f"endpoint {text!r}: {error}; {expected}") from None
-    if parts.scheme not in ("http", "https") or not parts.hostname or parts.query or parts.fragment:
-        raise ValueError(f"endpoint {text!r}: {expected}")
-    if parts.username is not None or parts.path not in ("", "/"):
-        raise ValueError(f"endpoint {text!r}: {expected}, without user name or path")
-    return f"{parts.scheme}://{parts.netloc}" if port else f"{parts.scheme}://{parts.netloc}:2379"
 
 
 class Backoff:

@@ -87,7 +87,12 @@ def test_the_help_loads_no_configuration_and_status_no_store(tmp_path) -> None:
     of_help = imported(RUN.format(module=agent, arguments=["--help"]))
     assert not of_help & {"etcd_client", "etcd_fleet", "etcd_agent.model", "etcd_agent.config.agent_file"}
     of_status = imported(RUN.format(module=agent, arguments=["--config", str(path), "status"]))
-    assert "etcd_agent.config.agent_file" in of_status and "etcd_agent.store" not in of_status
+    assert "etcd_agent.config.agent_file" in of_status
+    assert not of_status & {"etcd_agent.store", "etcd_client.client", "etcd_client.connection.session"}
+
+
+def test_asking_the_running_agent_loads_no_server() -> None:
+    assert "http.server" not in imported("import etcd_agent.daemon.control_client")
 
 
 def test_the_agent_loads_only_the_plugins_that_its_resources_attach(tmp_path) -> None:

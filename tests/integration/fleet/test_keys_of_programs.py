@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from etcd_agent.config.agent_file import load
-from etcd_agent.daemon.http import present_status
+from etcd_agent.daemon.control_client import present_status
 from etcd_agent.disk.locks import is_locked
 from etcd_client import Client
 from tests.ctl import run_ctl

@@ -19,7 +19,8 @@ import pytest
 from etcd_agent.apply import audit as audit_module
 from etcd_agent.apply.audit import Audit, changes
 from etcd_agent.daemon import passes
-from etcd_agent.daemon.http import CONTROL, MAX_CONNECTIONS, Listener, Page, order
+from etcd_agent.daemon.control_client import CONTROL, order
+from etcd_agent.daemon.http import MAX_CONNECTIONS, Listener, Page
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Content, FileRecord
 from etcd_agent.errors import AgentError, ConfigError, FilesError, LockedError, SchemaError

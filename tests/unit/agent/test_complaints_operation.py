@@ -21,7 +21,7 @@ import requests
 from etcd_agent.apply.files.plan import diff
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon import passes
-from etcd_agent.daemon.http import order
+from etcd_agent.daemon.control_client import order
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.manifest import Phase
 from etcd_agent.errors import AgentError, CheckError, FilesError, ReloadError, RenderError

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_agent.daemon.http import order
+from etcd_agent.daemon.control_client import order
 from etcd_agent.disk.locks import DestinationLocks, StateLock, is_locked
 from etcd_agent.errors import LockedError
 from etcd_agent.model.results import State

@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from etcd_agent.cli import preview, terminal
-from etcd_agent.daemon.http import CONTROL, Listener, Page
+from etcd_agent.daemon.control_client import CONTROL
+from etcd_agent.daemon.http import Listener, Page
 from etcd_agent.daemon.status import AgentStatus, write_status
 from etcd_agent.disk.locks import state_lock
 from etcd_agent.model.results import ResourceStatus, State

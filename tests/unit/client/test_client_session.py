@@ -7,7 +7,8 @@ from random import Random
 import pytest
 
 from etcd_client import errors, ops
-from etcd_client.connection.session import Backoff, parse_endpoints
+from etcd_client.connection.endpoints import parse_endpoints
+from etcd_client.connection.session import Backoff
 from etcd_client.connection.transport import ConnectFailed, ConnectionLost, IdleTimeout
 from tests.unit.client.fakes import (
     A,
