@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from etcd_agent.containers.container import Container as Container
     from etcd_agent.containers.container import option_values as option_values
     from etcd_agent.disk import mounts as mounts
+    from etcd_agent.disk.paths import real_paths as real_paths
     from etcd_agent.errors import AgentError, CheckError, HealthError, ReloadError, RenderError
     from etcd_agent.hooks.adoption import Adoption
     from etcd_agent.hooks.attachment import attached, templates_beside
@@ -134,6 +135,7 @@ _PLACES = {
     "surroundings": "containers.surroundings",
     "twin": "containers.twin",
     "mounts": "disk.mounts",
+    "real_paths": "disk.paths:real_paths",
     "follows_keys": "templates.reads:follows_keys",
     "rehearsing": "rehearsal.for_plugins",
 }

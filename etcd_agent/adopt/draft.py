@@ -78,16 +78,20 @@ def checked_upstreams(text: str) -> list[str] | None:
 
 def with_checks(text: str, checks: Sequence[UpstreamCheck]) -> str | None:
     """The text of the resource's file with these checks; None if an inline table is in the way."""
-    for check in checks:
-        fields = {"http": check.http, "host": check.host, "ignore": list(check.ignore)}
-        name = check.upstream if _BARE_KEY.fullmatch(check.upstream) else literal(check.upstream)
-        lines = (f"{field} = {literal(value)}\n" for field, value in fields.items() if value)
-        text = text.rstrip("\n") + f"\n\n[health.upstreams.{name}]\n" + "".join(lines)
+    if checks:
+        text = text.rstrip("\n") + "\n" + "".join(map(_check, checks))
     try:
         tomllib.loads(text)
     except tomllib.TOMLDecodeError:
         return None
     return text
+
+
+def _check(check: UpstreamCheck) -> str:
+    fields = {"http": check.http, "host": check.host, "ignore": list(check.ignore)}
+    name = check.upstream if _BARE_KEY.fullmatch(check.upstream) else literal(check.upstream)
+    lines = (f"{field} = {literal(value)}\n" for field, value in fields.items() if value)
+    return f"\n[health.upstreams.{name}]\n{''.join(lines)}"
 
 
 def _template(dest: str, contents: str) -> str:

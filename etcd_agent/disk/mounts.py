@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
+from etcd_agent.disk.paths import real_paths
 from etcd_agent.process import procfs
 
 _DELETED = "//deleted"
@@ -102,9 +103,9 @@ def moved(path: str, top: str, new_top: str) -> str | None:
 
 def seen_by(pid: int, paths: Iterable[str]) -> Iterator[tuple[str, list[str]]]:
     """Yield each of these paths of the host, which need not exist yet, and where a process sees it."""
-    own, theirs = _of("self"), _of(pid)
+    own, theirs, real = _of("self"), _of(pid), real_paths()
     for path in paths:
-        origin = _origin(own, os.path.realpath(path))
+        origin = _origin(own, real(path))
         places = (
             moved(origin[1], each.root, each.point) for each in theirs if origin and each.device == origin[0]
         )

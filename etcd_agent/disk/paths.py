@@ -12,7 +12,8 @@ import contextlib
 import errno
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cache
 from typing import NamedTuple
 
 # The kernel's limit for links in one path.
@@ -141,6 +142,19 @@ def real(path: str) -> str:
         with contextlib.suppress(OSError), place(path) as found:
             return os.path.normpath(found.path)
     return path if above == path else os.path.join(real(above), name)
+
+
+def real_paths() -> Callable[[str], str]:
+    """Return a short-lived ``os.path.realpath`` that resolves each folder once, however many files it has."""
+    of_folder = cache(os.path.realpath)
+
+    @cache
+    def real(path: str) -> str:
+        folder, _, name = path.rpartition("/")
+        is_plain = folder and name not in ("", ".", "..") and not os.path.islink(path)
+        return f"{of_folder(folder).rstrip('/')}/{name}" if is_plain else os.path.realpath(path)
+
+    return real
 
 
 def changeable(path: str) -> str:

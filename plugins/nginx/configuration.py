@@ -8,12 +8,12 @@ from __future__ import annotations
 import fnmatch
 import os
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cache, cached_property
 from typing import Final
 
-from etcd_agent import CheckError, surroundings
+from etcd_agent import CheckError, real_paths, surroundings
 
 from ..common import resolver
 from . import grammar
@@ -192,19 +192,6 @@ class Configuration:
             elif _is_match(self._dests[real], pattern):
                 found.add(self._dests[real])
         return sorted(found, key=os.fsencode)
-
-
-def real_paths() -> Callable[[str], str]:
-    """Return a short-lived ``os.path.realpath`` that resolves each folder once, however many files it has."""
-    of_folder = cache(os.path.realpath)
-
-    @cache
-    def real(path: str) -> str:
-        folder, _, name = path.rpartition("/")
-        is_plain = folder and name not in ("", ".", "..") and not os.path.islink(path)
-        return f"{of_folder(folder).rstrip('/')}/{name}" if is_plain else os.path.realpath(path)
-
-    return real
 
 
 def read_file(path: str) -> bytes:

@@ -6,7 +6,7 @@ import os
 from collections.abc import Collection
 from pathlib import Path
 
-from etcd_agent import CheckError, Container, Resource, Staged, mounts, procfs, twin
+from etcd_agent import CheckError, Container, Resource, Staged, mounts, procfs, real_paths, twin
 
 from ..common import web_service
 from . import fields, inclusion
@@ -57,16 +57,15 @@ def missing_mount(container: Container, folder: str, *, has_files: bool) -> str:
 
 def refuse_unnamed(edited: Collection[str], dests: Collection[str]) -> None:
     """Raise CheckError if an nginx reads one of the edited files, and would not find what that includes."""
+    real = real_paths()
     for pid in procfs.pids():
         if not procfs.name(pid).startswith(PROGRAMS) or not procfs.title(pid).startswith(MASTER):
             continue
         # In this order, because a process that ends meanwhile sees nothing.
         seen = mounts.seen_by(pid, dests) if mounts.has_other_mounts(pid) else ()
-        unseen = [
-            dest for dest, places in seen if dest not in places and os.path.realpath(dest) not in places
-        ]
-        if unseen and (shared := [path for path, places in mounts.seen_by(pid, edited) if places]):
+        unseen = next((dest for dest, places in seen if dest not in places and real(dest) not in places), "")
+        if unseen and (shared := next((path for path, places in mounts.seen_by(pid, edited) if places), "")):
             raise CheckError(
-                f"an nginx in a container (process {pid}) has {shared[0]} mounted, but not {unseen[0]}, so "
+                f"an nginx in a container (process {pid}) has {shared} mounted, but not {unseen}, so "
                 "it could not start again: name the container with --container"
             )

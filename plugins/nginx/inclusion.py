@@ -11,11 +11,11 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from etcd_agent import CheckError, Resource, UpstreamCheck, surroundings
+from etcd_agent import CheckError, Resource, UpstreamCheck, real_paths, surroundings
 
 from ..common import resolver
 from . import fields
-from .configuration import Configuration, read_file, real_paths
+from .configuration import Configuration, read_file
 
 _SERVERS = re.compile(rb".*\n# The servers of (\S+)\n")
 
