@@ -7,6 +7,7 @@ import json
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from urllib.parse import urljoin, urlsplit
 
 OWN_RESOLVER = "dns@"
@@ -59,11 +60,16 @@ class Request:
 
     def dump(self) -> str:
         """Return the form for ``Target.requests``."""
-        return json.dumps({name: getattr(self, name) for name in self.__dataclass_fields__})
+        return _dumped(self)
 
     @classmethod
     def load(cls, dumped: str) -> Request:
         return cls(**json.loads(dumped))
+
+
+@lru_cache(maxsize=1 << 14)  # Each pass needs those of all upstreams.
+def _dumped(request: Request) -> str:
+    return json.dumps({name: getattr(request, name) for name in request.__dataclass_fields__})
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
+from functools import lru_cache
 
 from etcd_agent import Target
 
@@ -37,14 +38,17 @@ def with_requests(
 ) -> Target:
     """Return the target with its requests by name, and the options of its servers."""
     dumped = {name: request.dump() for name, request in requests.items()}
-    texts = {
-        each: json.dumps({name: value for name, value in asdict(each).items() if value})
-        for each in set(options.values()) - {ServerOptions()}
-    }
-    settings = {f"options of {server}": texts[each] for server, each in options.items() if each in texts}
+    settings = {f"options of {server}": text for server, each in options.items() if (text := _dumped(each))}
     if CHECK in dumped:  # A wrong check takes all servers out, so a new check is a change of the target.
         settings[CHECK] = dumped[CHECK]
     return replace(target, settings={**target.settings, **settings}, requests=dumped)
+
+
+@lru_cache(maxsize=1 << 10)
+def _dumped(options: ServerOptions) -> str:
+    """Return the form for a target's settings; "" for the usual options."""
+    given = {name: value for name, value in asdict(options).items() if value}
+    return json.dumps(given) if given else ""
 
 
 def connections(target: Target, server: str) -> list[Question]:

@@ -30,7 +30,13 @@ def compares(resource: Resource) -> bool:
 
 
 def target_of(
-    plugin: str, name: str, servers: Mapping[str, Sequence[str]], known: Registrations, *, is_http: bool
+    plugin: str,
+    name: str,
+    servers: Mapping[str, Sequence[str]],
+    known: Registrations,
+    *,
+    is_http: bool,
+    is_routed: bool = False,
 ) -> Target:
     """Return the target of an upstream.
 
@@ -44,6 +50,7 @@ def target_of(
         settings={PROTOCOL: "http" if is_http else "tcp", **settings},
         registrations={server: known.keys[server] for server in servers if server in known.keys},
         drained=tuple(sorted(known.drained - servers.keys())),
+        is_routed=is_routed,
     )
 
 

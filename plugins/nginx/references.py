@@ -17,7 +17,7 @@ from etcd_agent import Adapted, View, warn
 from ..common import resolver, undefined
 from ..common.extra_lines import Extra
 from ..common.registered import Instances
-from . import blocks, fields, grammar, names
+from . import blocks, fields, grammar, inclusion, names
 from .configuration import Configuration, Directive, File
 
 PASSES = ("proxy_pass", "fastcgi_pass", "uwsgi_pass", "scgi_pass", "grpc_pass", "memcached_pass")
@@ -60,8 +60,12 @@ def _completed(
     view: View, configuration: Configuration, files: Mapping[str, bytes], previous: Mapping[str, bytes]
 ) -> Iterator[tuple[str, str]]:
     real = configuration.real_on_host
-    dests = {real(dest): dest for dest, each in files.items() if each.startswith(resolver.HEADER)}
-    directives = list(configuration.directives())
+    dests = {
+        real(dest): dest
+        for dest, each in files.items()
+        if each.startswith(resolver.HEADER) and inclusion.servers_key(each) is None
+    }
+    directives = list(configuration.directives()) if dests else []
     for context in fields.FOLDERS:
         inside = [each for each in directives if each.context == context]
         whole = [

@@ -8,7 +8,9 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from functools import lru_cache
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from etcd_agent import UpstreamCheck
@@ -24,10 +26,10 @@ _SIZE = re.compile(r"[0-9]+[kKmM]?")
 _MOST_SITES = 3
 _LOGINS = ("auth_basic", "auth_request", "ssl_verify_client")
 _LOGIN_HEADER = re.compile("auth|token|key|secret|user$")
+_PLAIN = ServerOptions()
 
 
-@dataclass(frozen=True, slots=True)
-class _Route:
+class _Route(NamedTuple):
     """A location of a site, and the path and Host with which it passes requests on."""
 
     site: str
@@ -49,10 +51,10 @@ class ServerRequests:
         self, bodies: Mapping[Directive, Sequence[Directive]], checks: Sequence[UpstreamCheck]
     ) -> None:
         self._checks = {check.upstream.lower(): check for check in checks}
-        self._words: dict[tuple[Directive, str], list[str]] = defaultdict(list)
+        self._words: dict[Directive, dict[str, list[str]]] = defaultdict(dict)
         lines = [line for body in bodies.values() for line in body if line.name != "server"]
         for line in lines:
-            self._words[line.blocks[-1], line.name] += line.arguments
+            self._words[line.blocks[-1]].setdefault(line.name, []).extend(line.arguments)
         self._routes: dict[str, list[_Route]] = defaultdict(list)
         self._by_line: dict[Directive, _Route] = {}
         self._of_other_protocols = set()
@@ -63,24 +65,14 @@ class ServerRequests:
             else:
                 self._of_other_protocols.add(line.arguments[0].rpartition("/")[2].lower())
 
-    def of(self, upstream: str) -> tuple[dict[str, Request], ServerOptions]:
+    def of(self, upstream: str) -> tuple[Mapping[str, Request], ServerOptions]:
         """Return a request for each of the upstream's first sites, and how to send them.
 
         It has the path of the health check, or else of the shortest location.
         """
         name = upstream.lower()
         by_variable = [] if name in self._of_other_protocols else self._routes[""]
-        routes = sorted(self._routes[name] or by_variable, key=lambda route: len(route.location))
-        requests = {}
-        if check := self._checks.get(name):
-            path = urlsplit(check.http)._replace(scheme="", netloc="").geturl() or "/"
-            if matching := [route for route in routes if path.startswith(route.location)]:
-                route = max(matching, key=lambda each: (each.site == check.host, len(each.location)))
-                requests[route.site] = _request(route, route.path + path.removeprefix(route.location), routes)
-        for route in routes:
-            if len(requests) < _MOST_SITES:
-                requests.setdefault(route.site, _request(route, route.path, routes))
-        return _named(requests, routes)
+        return _requests_for(tuple(self._routes[name] or by_variable), self._checks.get(name))
 
     def of_lines(self, lines: Sequence[Directive]) -> tuple[dict[str, Request], ServerOptions]:
         """As ``of``, for the lines of one location that pass to an address instead of an upstream."""
@@ -88,7 +80,8 @@ class ServerRequests:
         return _named({route.site: _request(route, route.path, routes) for route in routes[:1]}, routes)
 
     def _route(self, line: Directive, passed: re.Match[str]) -> _Route:
-        names = (re.sub(r"^\*", "www", each).lstrip(".") for each in self._inherited(line, "server_name"))
+        inherited = self._inherited(line)
+        names = (re.sub(r"^\*", "www", each).lstrip(".") for each in inherited["server_name"])
         site = next(filter(_HOST_NAME.fullmatch, names), "localhost")
         patterns = (" ".join(block.arguments) for block in reversed(line.blocks) if block.name == "location")
         start = next(filter(None, map(_FIXED_START.match, patterns)), None)
@@ -98,32 +91,52 @@ class ServerRequests:
             value = value.replace("$proxy_host", passed["upstream"])
             return site if "$" in value or not value else value
 
-        words = self._inherited(line, "proxy_set_header")
+        words = inherited["proxy_set_header"]
         headers = dict(zip(map(str.lower, words[::2]), words[1::2], strict=False))
-        options = ServerOptions()
+        options = _PLAIN
         if passed["scheme"] == "https":
-            tls_name = name_in("".join(self._inherited(line, "proxy_ssl_name")) or "$proxy_host")
+            tls_name = name_in("".join(inherited["proxy_ssl_name"]) or "$proxy_host")
             options = ServerOptions(
                 is_tls=True,
-                tls_name=tls_name.partition(":")[0]
-                * (self._inherited(line, "proxy_ssl_server_name") == ["on"]),
-                is_opaque=bool(self._inherited(line, "proxy_ssl_certificate")),
+                tls_name=tls_name.partition(":")[0] * (inherited["proxy_ssl_server_name"] == ["on"]),
+                is_opaque=bool(inherited["proxy_ssl_certificate"]),
             )
         path = passed["path"] if passed["path"] and "$" not in passed["path"] else location
         scheme = headers.get("x-forwarded-proto", "")
         if scheme == "$scheme":
-            scheme = "https" if self._inherited(line, "ssl_certificate") else "http"
-        is_whole_site = path == "/" and self._inherited(line, "location") == ["/"]
+            scheme = "https" if inherited["ssl_certificate"] else "http"
+        is_whole_site = path == "/" and inherited["location"] == ["/"]
         host = name_in(headers.get("host", "$proxy_host"))
         has_login = any(map(_LOGIN_HEADER.search, headers)) or any(
-            self._inherited(line, name) not in ([], ["off"]) for name in _LOGINS
+            inherited[name] not in ([], ["off"]) for name in _LOGINS
         )
-        buffer_size = next(filter(_SIZE.fullmatch, self._inherited(line, "proxy_buffer_size")), "")
+        buffer_size = next(filter(_SIZE.fullmatch, inherited["proxy_buffer_size"]), "")
         return _Route(site, location, path, host, options, scheme, is_whole_site, has_login, buffer_size)
 
-    def _inherited(self, line: Directive, name: str) -> list[str]:
-        """Return the arguments of a directive in the innermost block around the line that has it."""
-        return next(filter(None, (self._words.get((block, name)) for block in reversed(line.blocks))), [])
+    def _inherited(self, line: Directive) -> Mapping[str, list[str]]:
+        """Return the arguments of each directive in the innermost block around the line that has it."""
+        inherited: dict[str, list[str]] = defaultdict(list)
+        for block in line.blocks:
+            inherited |= self._words[block]
+        return inherited
+
+
+@lru_cache(maxsize=1 << 13)  # Each pass needs those of all upstreams, and few of them have changed.
+def _requests_for(
+    passing: tuple[_Route, ...], check: UpstreamCheck | None
+) -> tuple[Mapping[str, Request], ServerOptions]:
+    """Return the requests for an upstream with these routes and this health check, and how to send them."""
+    routes = sorted(passing, key=lambda route: len(route.location))
+    requests = {}
+    if check:
+        path = urlsplit(check.http)._replace(scheme="", netloc="").geturl() or "/"
+        if matching := [route for route in routes if path.startswith(route.location)]:
+            route = max(matching, key=lambda each: (each.site == check.host, len(each.location)))
+            requests[route.site] = _request(route, route.path + path.removeprefix(route.location), routes)
+    for route in routes:
+        if len(requests) < _MOST_SITES:
+            requests.setdefault(route.site, _request(route, route.path, routes))
+    return _named(requests, routes)
 
 
 def _named(
@@ -133,7 +146,7 @@ def _named(
     named = {f"site {site}": request for site, request in requests.items()}
     for site in requests.keys() - {route.site for route in routes if route.scheme}:
         named[f"site {site} without TLS"] = replace(requests[site], scheme="http")
-    return named, routes[0].options if routes else ServerOptions()
+    return named, routes[0].options if routes else _PLAIN
 
 
 def _request(route: _Route, path: str, routes: Sequence[_Route]) -> Request:

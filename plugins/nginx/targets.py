@@ -44,10 +44,10 @@ def targets_in(view: View, conf: str, files: Mapping[str, bytes]) -> Iterator[Ta
         name, is_http = block.arguments[0], block.context == "http"
         if _has_part_in(own, block, bodies[block]) and (is_http or name not in for_udp):
             title = f"upstream {name}" if is_http else f"{block.context} upstream {name}"
+            is_routed = is_http and name.lower() in routed
             target = upstreams.target_of(
-                fields.PLUGIN, title, _servers(bodies[block]), known, is_http=is_http
+                fields.PLUGIN, title, _servers(bodies[block]), known, is_http=is_http, is_routed=is_routed
             )
-            target = replace(target, is_routed=is_http and name.lower() in routed)
             yield _with_requests(target, sites, name, bodies[block]) if sites and is_http else target
     if resource.has_whole_files:
         yield from whole_files.direct_targets(directives, own, sites)
@@ -67,7 +67,8 @@ def _with_requests(target: Target, sites: ServerRequests, name: str, body: Seque
     """Return the target with what a comparison needs."""
     requests, usual = sites.of(name)
     backups = _servers([line for line in body if "backup" in line.arguments[1:]])
-    options = dict.fromkeys(target.addresses, usual) | dict.fromkeys(backups, replace(usual, is_backup=True))
+    options = dict.fromkeys(target.addresses, usual)
+    options |= {server: replace(usual, is_backup=True) for server in backups}
     return comparison.with_requests(target, requests, options)
 
 

@@ -45,3 +45,16 @@ def test_the_health_check_chooses_the_path(tmp_path: Path) -> None:
     site = f"location / {{ {PASS} }} location /api/ {{ proxy_pass http://app/v1/; }}"
     check = UpstreamCheck("app", "http://127.0.0.1/api/ready?all")
     assert requests_of(tmp_path, site, check) == ["http://app/v1/ready?all"]
+
+
+def test_the_innermost_block_with_headers_gives_all_of_them(tmp_path: Path) -> None:
+    site = "proxy_set_header Host outer; location / {{ {} proxy_pass http://app; }}"
+    assert requests_of(tmp_path, site.format("")) == ["http://outer/"]
+    assert requests_of(tmp_path, site.format("proxy_set_header Host inner;")) == ["http://inner/"]
+    assert requests_of(tmp_path, site.format("proxy_set_header Accept all;")) == ["http://app/"]
+
+
+def test_the_request_follows_a_new_health_check_of_the_same_site(tmp_path: Path) -> None:
+    for path in ("/ready", "/alive"):
+        check = UpstreamCheck("app", f"http://127.0.0.1{path}")
+        assert requests_of(tmp_path, f"location / {{ {PASS} }}", check) == [f"http://app{path}"]
