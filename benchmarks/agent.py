@@ -31,6 +31,7 @@ import contextlib
 import json
 import os
 import random
+import shlex
 import signal
 import statistics
 import subprocess
@@ -73,7 +74,7 @@ PROBE_LIMIT_MIB = 1.0
 """Two agents with the same configuration can differ by that much."""
 FAILOVER_LIMIT_S = 0.05
 """How much longer than confd the agent may take."""
-HEARTBEAT_RATIO = 4.0
+HEARTBEAT_RATIO = 3.0
 """How many times the CPU time of confd the agent may take."""
 ROWS = (
     "peer",
@@ -358,7 +359,12 @@ def _changing(
 
 def peer(program: Path, confd: str | None, server: Server, changes: int) -> Iterator[Line]:
     """Without confd, only the agent's figures."""
-    titles = {"start_s": "start to the file", "change_s": "put to file", "cpu_s": "CPU for a change"}
+    titles = {
+        "start_s": "start to the file",
+        "start_cpu_s": "CPU until then",
+        "change_s": "put to file",
+        "cpu_s": "CPU for a change",
+    }
     for at, size in enumerate(agent_peer.SIZES):
         ours = agent_peer.measure(str(program), server, size, changes)._asdict()
         theirs = agent_peer.measure(confd, server, size, changes)._asdict() if confd else {}
@@ -484,16 +490,20 @@ def probes(program: Path, server: Server, changes: int, idle_s: float) -> Iterat
 
 
 def commands(program: Path, folder: Path, server: Server) -> Iterator[Line]:
-    """The median CPU time of each command. ``once`` stands for the agent's start."""
+    """The median CPU time of each command. ``once`` stands for the agent's start.
+
+    The first line is what every command needs before any code of the project runs.
+    """
     agent = Agent(program, folder, server, 1, (0.0, 0.0))
     path = folder / "agent.toml"
     of_agent = [str(program), "--config", str(path)]
 
     def line(command: list[str], words: str) -> Line:
-        whole = [*command, *words.split()]
+        whole = [*command, *shlex.split(words)]
         used_s = statistics.median(agent_upstreams.cpu_of(whole) for _ in range(COMMAND_RUNS))
         return Line("commands", f"CPU of {Path(command[0]).name} {words}", _ms(used_s))
 
+    yield line([sys.executable], "-c 'import click'")
     yield line(of_agent, "once")
     path.write_text(path.read_text() + '[rollout]\ngroup = "bench"\nbake = "0s"\n')
     with agent:

@@ -27,6 +27,7 @@ _STARTS = 5
 
 class Figures(NamedTuple):
     start_s: float
+    start_cpu_s: float
     change_s: float
     cpu_s: float
     memory_mib: float
@@ -106,7 +107,7 @@ def _changes(client: Client, keys: list[str], out: Path, pid: int, count: int) -
 def measure(program: str, server: Server, size: int, changes: int) -> Figures:
     """program: confd, if its name says so. Each start is that of a new host."""
     configure = configure_confd if "confd" in os.path.basename(program) else configure_agent
-    keys, starts = [f"/list{size}/{number:05}" for number in range(size)], []
+    keys, starts, starts_cpu_s = [f"/list{size}/{number:05}" for number in range(size)], [], []
     with Client(server.url) as client:
         for at in range(0, size, 100):
             client.txn(success=[ops.put(key, "10.0.0.1:8080 weight=1") for key in keys[at : at + 100]])
@@ -121,10 +122,11 @@ def measure(program: str, server: Server, size: int, changes: int) -> Figures:
                 ) as process:
                     try:
                         starts.append(seconds_until((folder / "out").exists, begun_s, f"{program} starts"))
+                        starts_cpu_s.append(family_cpu_s(process.pid))
                         if number == _STARTS - 1:
                             time.sleep(1.0)
                             change = _changes(client, keys, folder / "out", process.pid, changes)
                             memory_mib = pss_mib(process.pid)
                     finally:
                         process.terminate()
-    return Figures(statistics.median(starts), *change, memory_mib)
+    return Figures(statistics.median(starts), statistics.median(starts_cpu_s), *change, memory_mib)

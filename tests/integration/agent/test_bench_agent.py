@@ -12,6 +12,7 @@ from benchmarks.agent import (
     heartbeat,
     latency,
     nginx,
+    peer,
     probes,
     sealed,
     upstreams,
@@ -38,6 +39,15 @@ def test_latencies_and_bursts_of_one_agent(tmp_path: Path) -> None:
         process = agent._process
         assert len(list(for_each(Agent(agent.program, tmp_path / "each", server, 0, SETTLE_S), 3))) == 3
     assert process.returncode == 0
+
+
+def test_the_start_and_a_change_of_one_template(tmp_path: Path, monkeypatch) -> None:
+    """The row fails by itself unless the file gets each change."""
+    monkeypatch.setattr("benchmarks.agent_peer.SIZES", (3,))
+    monkeypatch.setattr("benchmarks.agent_peer._STARTS", 1)
+    with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
+        lines = list(peer(PROGRAMS / "etcd-py-agent", None, server, 1))
+    assert [line.value.split()[1] for line in lines] == ["ms"] * 4 + ["MiB"]
 
 
 def test_the_time_until_nginx_has_reloaded(tmp_path: Path) -> None:
