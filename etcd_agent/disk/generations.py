@@ -15,6 +15,7 @@ import base64
 import io
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from hashlib import sha256
@@ -89,6 +90,17 @@ class Generations:
             )
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise FilesError(f"{path}: this saved generation is damaged: {error}") from error
+
+    def has_hash(self, files_hash: str) -> bool:
+        """Whether an undamaged generation has the content with this hash."""
+        for number in self.numbers():
+            with suppress(FilesError):
+                saved = self._files.read(f"{self._directory}/{number}{_SUFFIX}")
+                # Searching the index is much faster than parsing it.
+                may_have = saved is None or files_hash.encode() in io.BytesIO(saved.content).readline()
+                if may_have and self.read(number).content.hash == files_hash:
+                    return True
+        return False
 
     def remove(self, number: int) -> None:
         for name in (f"{number}{_SUFFIX}", str(number)):

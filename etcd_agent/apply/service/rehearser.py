@@ -13,7 +13,7 @@ from urllib.parse import unquote_to_bytes
 from etcd_agent.apply.files.plan import Plan
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.state_folder import StateFolder
-from etcd_agent.errors import CheckError, FilesError, printable
+from etcd_agent.errors import CheckError, printable
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import FileState
 from etcd_agent.model.settings import Resource
@@ -56,11 +56,7 @@ def is_first_or_return(state: StateFolder, plan: Plan) -> bool:
     """Whether the plan brings the host's first files, or files that it has accepted before."""
     if state.manifest().current.hash in ("", plan.target.hash):
         return True
-    for number in state.generations.numbers():
-        with contextlib.suppress(FilesError):  # A damaged generation proves nothing.
-            if state.generations.read(number).content.hash == plan.target.hash:
-                return True
-    return False
+    return state.generations.has_hash(plan.target.hash)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -75,3 +75,13 @@ def test_the_generations_of_earlier_versions_are_read_and_removed(tmp_path: Path
     assert generations.read(1).states == {"/a": FileState(b"old", 0o644, 0, 0), "/b": None}
     generations.keep(1)
     assert [path.name for path in tmp_path.iterdir()] == ["2.saved"]
+
+
+def test_only_an_undamaged_generation_counts_for_its_hash(tmp_path: Path) -> None:
+    generations = Generations(FileSystem(), str(tmp_path))
+    generations.save(Generation(1, Content(hash="abc"), 5.0, {"/def": FileState(b"text", 0o600, 0, 0)}))
+    assert generations.has_hash("abc")
+    assert not generations.has_hash("def") and not generations.has_hash("123")
+    path = tmp_path / "1.saved"
+    path.write_bytes(path.read_bytes()[:-1])
+    assert not generations.has_hash("abc")
