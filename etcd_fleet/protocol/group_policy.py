@@ -50,16 +50,16 @@ class GroupPolicy(SparseRecord):
     def yielding_to(self, hosts: Sequence[Rollout]) -> GroupPolicy:
         """Return what holds of the policy for these hosts: the default policy gives way to what they state.
 
-        No host takes the canary or the bake time away from hosts that state none.
+        No host takes the canary, the bake time or the undo away from hosts that state none.
         """
         if not self.is_default:
             return self
         policy = replace(self, is_default=False)
         for setting in SETTINGS:
-            hosts_needed = all if setting in ("canary", "bake") else any
+            hosts_needed = any if setting == "max_concurrent" else all  # Its built-in value is the lowest.
             if hosts_needed(is_stated(own, setting) for own in hosts):
                 policy = policy.without(setting)
-        if any(own.canary or own.canaries for own in hosts):
+        if any(own.canary for own in hosts):
             policy = policy.without("canary")
         longest_s = max(own.bake_s for own in hosts)
         if policy.bake_s is not None:

@@ -120,7 +120,10 @@ def stating(tmp_path, text, *, in_resource=""):
     [
         (["", ""], {}),
         (['on_failure = "halt"\nmax_concurrent = 1'] * 2, {"on_failure": "halt", "max_concurrent": "1"}),
-        (["", "", 'on_failure = "halt"'], {"on_failure": "halt"}),
+        (["", "", 'on_failure = "halt"'], {}),
+        (["", "canary = 3"], {}),
+        (["", "max_concurrent = 3"], {}),
+        (["max_concurrent = 2", "max_concurrent = 3"], {"max_concurrent": "2"}),
         (["canary = 0", "canary = []"], {"canary": "0"}),
         (['bake = "0s"'] * 2, {"bake": "0s"}),
         (['bake = "0s"', 'bake = "5s"'], {"bake": "5s"}),
@@ -128,7 +131,7 @@ def stating(tmp_path, text, *, in_resource=""):
         (["", "", 'canary = ["h1"]\nbake = "10s"'], {"canary": "h1", "bake": "30s; 10s after a reload"}),
     ],
 )
-def test_stated_values_outrank_the_default_policy(tmp_path, texts, in_force):
+def test_the_most_careful_value_holds_and_a_silent_host_asks_for_the_default(tmp_path, texts, in_force):
     world = group(hosts=len(texts))
     world.store_policy(DEFAULT_POLICY)
     for host, text in zip(world.hosts, texts, strict=True):
@@ -138,6 +141,12 @@ def test_stated_values_outrank_the_default_policy(tmp_path, texts, in_force):
     world.run(5)
     found = records(world).resources["app"].settings.settings
     assert setting_texts(found) == setting_texts(DEFAULT_POLICY.applied_to(Rollout())) | in_force
+
+
+@pytest.mark.parametrize("text", ['on_failure = "halt"', "canary = 3", "canary = 0", 'bake = "10s"'])
+def test_the_first_chosen_policy_keeps_the_default_that_a_silent_host_asks_for(tmp_path, text):
+    kept = DEFAULT_POLICY.yielding_to([stating(tmp_path, text), stating(tmp_path, "")])
+    assert (kept.on_failure, kept.canaries, kept.bake_s) == ("undo", 1, 30)
 
 
 def test_a_resource_file_states_values_too(tmp_path):

@@ -1,7 +1,7 @@
 """Works out the settings by which a resource is rolled out: from the group's policy, and the hosts' own.
 
-Hosts disagree while new settings are being deployed, or if someone has forgotten a host. The most careful
-value of any host then holds for all, however many hosts have another. So new hosts release no paused change.
+Where the policy is silent, each host asks for the value in its files, or else for the default. The most
+careful of those holds for all, however many hosts ask for another. So new hosts release no paused change.
 """
 
 from __future__ import annotations
@@ -22,27 +22,24 @@ from etcd_fleet.state.group import Group
 def settings_in_force(group: Group, resource: str) -> SettingsInForce:
     """Return the settings for the next decision, and the hosts whose own ones are overruled by others'."""
     state, statuses = group.resources[resource], group.living(resource)
-    candidates = sorted({status.policy for status in statuses.values()}, key=dump) or [Rollout()]
-    settings = _most_careful(candidates, len(statuses))
+    policy = group.policy or DEFAULT_POLICY
+    stated = sorted({status.policy for status in statuses.values()}, key=dump) or [Rollout()]
+    wishes = {own: policy.applied_to(own) for own in stated}
+    settings = _most_careful(list(wishes.values()), len(statuses))
     if state.progress.is_open and state.settings is not None:
-        settings = _keeping_stages(settings, state.settings.settings, len(statuses))
-    policy = (group.policy or DEFAULT_POLICY).yielding_to([*candidates, settings])
-    settings = replace(policy.applied_to(settings), stated_defaults=())
-    if not all(own.last_good_prefix for own in candidates):
-        settings = replace(settings, last_good_prefix="")
+        settings = _keeping_stages(settings, state.settings.settings, stated, len(statuses))
+        settings = settings if policy.is_default else policy.applied_to(settings)
     if any(status.is_v2 for status in statuses.values()):  # Without a history, there are no bundles to stage.
         settings = replace(settings, max_concurrent=1, concurrent_percent=0, max_failures=0)
 
-    wishes = {own: _shared_values(policy.applied_to(own)) for own in candidates}
-    other_templates = _other_templates(group, resource)
-    if len(set(wishes.values())) == 1:
-        return SettingsInForce(settings, other_templates=other_templates)
     in_force = _shared_values(settings)
-    overruled = {
-        group.members[member].host for member, status in statuses.items() if wishes[status.policy] != in_force
-    }
+    others = {own for own, wish in wishes.items() if _shared_values(wish) != in_force}
+    overruled = {group.members[member].host for member, status in statuses.items() if status.policy in others}
+    do_hosts_differ = len(set(map(_shared_values, wishes.values()))) > 1
     return SettingsInForce(
-        settings, overruled=tuple(sorted(overruled)[:MOST_NAMES]), other_templates=other_templates
+        settings,
+        overruled=tuple(sorted(overruled)[:MOST_NAMES]) if do_hosts_differ else (),
+        other_templates=_other_templates(group, resource),
     )
 
 
@@ -72,6 +69,7 @@ def _most_careful(candidates: Sequence[Rollout], hosts: int) -> Rollout:
     """Return the most careful value of each setting: the fewest hosts at risk, for the longest time."""
     with_canary = min(filter(_has_canary, candidates), key=lambda own: own.canaries, default=candidates[0])
     slowest = min(candidates, key=lambda own: slots_of(own, hosts))
+    reload_bake_s = max(own.bake_s if own.reload_bake_s is None else own.reload_bake_s for own in candidates)
     return replace(
         slowest,
         max_failures=min(own.max_failures for own in candidates),
@@ -80,13 +78,16 @@ def _most_careful(candidates: Sequence[Rollout], hosts: int) -> Rollout:
         canaries=with_canary.canaries,
         waves=_merged([own.waves for own in candidates], hosts),
         bake_s=max(own.bake_s for own in candidates),
+        reload_bake_s=None if all(own.reload_bake_s is None for own in candidates) else reload_bake_s,
         pause_templates=any(own.pause_templates for own in candidates),
+        last_good_prefix=min(own.last_good_prefix for own in candidates),
+        stated_defaults=(),
     )
 
 
-def _keeping_stages(settings: Rollout, earlier: Rollout, hosts: int) -> Rollout:
+def _keeping_stages(settings: Rollout, earlier: Rollout, stated: Sequence[Rollout], hosts: int) -> Rollout:
     """Add the canaries and pauses that an open rollout has had. The hosts that asked for them may be down."""
-    if not _has_canary(settings):
+    if _has_canary(earlier) and not any(map(_has_canary, stated)):
         settings = replace(settings, canary=earlier.canary, canaries=earlier.canaries)
     if any(wave.pause for wave in earlier.waves):
         settings = replace(settings, waves=_merged([settings.waves, earlier.waves], hosts))
