@@ -203,12 +203,13 @@ class Coordinator:
                 absent_canaries=self._absent_canaries,
                 log=log,
                 bases=bases,
-                is_migrating=migration.is_due(group, resource),
                 retries=reading.retries,
                 rested_s=now - reading.logged_at,
             )
-            decisions[resource] = decide(group, resource, context)
-            preferred.update(decisions[resource].admitted)
+            decision = decisions[resource] = Decision(group, resource, context)
+            if not migration.decide_during_upgrade(decision):
+                decide(decision)
+            preferred.update(decision.admitted)
         return decisions
 
     def _read_keys(self, resource: str, reading: _Reading, now: float) -> tuple[GroupLog, Mapping[str, Base]]:

@@ -13,6 +13,8 @@ from itertools import pairwise
 from urllib.parse import unquote
 
 from etcd_agent.rollout.coordinator.reader import Readers
+from etcd_agent.rollout.coordinator.rules import abandonment, grants, guidance
+from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_client import Client
 from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, newest_put, revisions_of
@@ -73,6 +75,39 @@ def is_due(group: Group, resource: str) -> bool:
         good = (key for key in keys if key.startswith(paths.folder("good")))
         keys = [key for key in good if not _is_of_templates(_subtree_id(key))]
     return max(map(group.revision_of, keys), default=0) > group.revision_of(paths.log(resource))
+
+
+def decide_during_upgrade(decision: Decision) -> bool:
+    """Decide in place of the rules, until the group and the resource are migrated. Returns whether it did."""
+    awaits_upgrade, is_migrating = decision.group.awaits_upgrade, is_due(decision.group, decision.resource)
+    is_left_over = is_migrating and not awaits_upgrade and decision.progress.is_open
+    if is_left_over and abandonment.is_abandoned(decision):
+        abandonment.end(decision)  # No host will ever have it migrated.
+        decision.put_progress()
+    elif awaits_upgrade or is_migrating or _number_earlier_rollout(decision):
+        grants.answer_during_upgrade(decision)
+        decision.put_log()
+        guidance.guide_members(decision)
+    else:
+        return False
+    return True
+
+
+def _number_earlier_rollout(decision: Decision) -> bool:
+    """Tie an earlier release's open rollout to the migrated candidate. Returns whether it did."""
+    progress, log = decision.progress, decision.log
+    if not progress.is_open or progress.bundle or progress.is_undone or not log.candidate:
+        return False
+    for member, exposure in decision.stored.exposures.items():
+        decision.put_exposure(member, replace(exposure, bundle=log.candidate))
+    blamed = [change for part in progress.blamed for change in part.changes]
+    revisions = tuple(write.revision for write in blamed or log.carried)
+    for host, failure in decision.stored.failures.items():
+        named = replace(failure, writes=revisions, template=shaping_name(failure.template))
+        decision.put(decision.paths.failure(decision.resource, host), replace(named, bundle=log.candidate))
+    decision.progress = replace(progress, bundle=log.candidate)
+    decision.put_progress()
+    return True
 
 
 class Migration:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules import (
-    abandonment,
     acceptance,
     advice,
     candidates,
@@ -23,25 +22,12 @@ from etcd_agent.rollout.coordinator.rules import (
     writes,
 )
 from etcd_agent.rollout.coordinator.rules.advance import advance
-from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext
+from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_fleet.protocol.policy import stages_of
-from etcd_fleet.protocol.template_names import shaping_name
-from etcd_fleet.state.group import Group
 
 
-def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
-    """Apply all rules to one resource, and return the writes and grants that follow from them."""
-    decision = Decision(group, resource, context)
-    is_left_over = context.is_migrating and not group.awaits_upgrade
-    if is_left_over and decision.progress.is_open and abandonment.is_abandoned(decision):
-        abandonment.end(decision)  # No host will ever have it migrated.
-        decision.put_progress()
-        return decision
-    if group.awaits_upgrade or context.is_migrating or _number_earlier_rollout(decision):
-        grants.answer_during_upgrade(decision)
-        decision.put_log()
-        guidance.guide_members(decision)
-        return decision
+def decide(decision: Decision) -> None:
+    """Apply all rules to one resource. They add the writes and grants that follow to the decision."""
     for member, exposure in decision.observed.exposures.items() - decision.stored.exposures.items():
         decision.put_exposure(member, exposure)  # The resource was renamed.
     _record_settings(decision)
@@ -53,7 +39,7 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     # Each changes the requests or the exposed hosts, which the other rules must first see in the store.
     first = (undo.begin_if_requested, late_failures.request_undo, undo.cancel_if_refused, undo.end_if_over)
     if not any(rule(decision) for rule in first):
-        if decision.stored.undo is None and decision.paths.undo(resource) not in decision.writes:
+        if decision.stored.undo is None and decision.paths.undo(decision.resource) not in decision.writes:
             candidates.cut(decision)
         candidates.follow(decision)
         failures.update_failures_and_halt(decision)
@@ -73,24 +59,6 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     guidance.guide_members(decision)
     decision.put_progress()
     cleanup.delete_outdated_records(decision)
-    return decision
-
-
-def _number_earlier_rollout(decision: Decision) -> bool:
-    """Tie an earlier release's open rollout to the migrated candidate. Returns whether it did."""
-    progress, log = decision.progress, decision.log
-    if not progress.is_open or progress.bundle or progress.is_undone or not log.candidate:
-        return False
-    for member, exposure in decision.stored.exposures.items():
-        decision.put_exposure(member, replace(exposure, bundle=log.candidate))
-    blamed = [change for part in progress.blamed for change in part.changes]
-    revisions = tuple(write.revision for write in blamed or log.carried)
-    for host, failure in decision.stored.failures.items():
-        named = replace(failure, writes=revisions, template=shaping_name(failure.template))
-        decision.put(decision.paths.failure(decision.resource, host), replace(named, bundle=log.candidate))
-    decision.progress = replace(progress, bundle=log.candidate)
-    decision.put_progress()
-    return True
 
 
 def _record_settings(decision: Decision) -> None:

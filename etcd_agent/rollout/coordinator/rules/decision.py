@@ -56,8 +56,6 @@ class DecisionContext:
     """The requests to retry stopped writes: a key of each, with the revision of the request."""
     rested_s: float
     """For how long the coordinator has logged no write."""
-    is_migrating: bool = False
-    """The stored log lacks what an earlier release has decided, so no rule may go by it."""
 
 
 class Decision:
