@@ -282,7 +282,7 @@ def rollout_resume(
     if (resource or number) and not (resource and number and retry):
         raise click.UsageError("expected --resource and --rollout together, and with --retry")
     with caller.connect() as client, waiting("writing to the store"):
-        _check_group(client, caller, paths)
+        _check_group(client, caller, paths, is_refused=True)
         if resource and number:
             _retry_one(client, caller, paths, resource, number)
         elif retry:

@@ -140,7 +140,14 @@ def test_rollout(client: Client, config: Path) -> None:
     assert "state    HALTED: halted by " in status.stdout and ": freeze, " in status.stdout
     other = run(config, "rollout", "status", "db")
     assert other.returncode == 0 and "no host has ever joined group db" in other.stderr
-    for words in ("halt wbe", "promote wbe", "undo wbe", "status wbe --wait"):
+    for words in (
+        "halt wbe",
+        "resume wbe",
+        "resume wbe --retry",
+        "promote wbe",
+        "undo wbe",
+        "status wbe --wait",
+    ):
         mistyped = run(config, "rollout", *words.split())
         assert mistyped.returncode == 1 and "no host has ever joined group wbe" in mistyped.stderr
     document = json.loads(run(config, "rollout", "status", "--json").stdout)
