@@ -15,10 +15,11 @@ from typing import NamedTuple
 
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.rollout.coordinator import migration
-from etcd_agent.rollout.coordinator.reader import Copier, KeyReader, Readers
+from etcd_agent.rollout.coordinator.reader import MOST_STEPS, Copier, KeyReader, Readers
+from etcd_agent.rollout.coordinator.rules import writes
 from etcd_agent.rollout.coordinator.rules.canaries import AbsentCanary
 from etcd_agent.rollout.coordinator.rules.decide import decide
-from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext, RecordWrite
+from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of, grants_with_slots
 from etcd_agent.store.follower import with_remedy
 from etcd_client import (
@@ -38,7 +39,7 @@ from etcd_fleet.protocol.codes import HostState
 from etcd_fleet.protocol.entries import Entry
 from etcd_fleet.protocol.group_log import MOST_BYTES, Base, GroupLog, pack
 from etcd_fleet.protocol.paths import Paths, host_key
-from etcd_fleet.protocol.records import PROTOCOL, Assignment, Member
+from etcd_fleet.protocol.records import PROTOCOL, UNDO_DEPTH, Assignment, Member
 from etcd_fleet.protocol.reports import hosts_of
 from etcd_fleet.state.batches import batches
 from etcd_fleet.state.group import Group
@@ -49,6 +50,7 @@ from etcd_fleet.state.values import ValueStore, read_subtrees
 _TTL_S = 10
 _CANARY_REPORTS_S = 1.0
 """The reports of absent canaries are read again after this time."""
+_TOO_LARGE = "too many keys have changed at once; put them back, and write fewer"
 
 
 class Deposed(EtcdError):
@@ -232,17 +234,20 @@ class Coordinator:
             if is_migrating:
                 earlier = migration.Migration(self._client, values, group, resource, readers)
                 readers, (log, bases) = earlier.readers, earlier.log_and_bases(log)
-            reader = KeyReader(self._client, values, readers, log, bases, reading.values)
-            reader.read(revision)
-            log = reader.log
+            for most_steps in (MOST_STEPS, 0):  # Without the history, writes that cancel out take no room.
+                reader = KeyReader(self._client, values, readers, log, bases, reading.values, most_steps)
+                reader.read(revision)
+                if fitted := _fitted(reader.log, reader.bases, state.bases):
+                    break
+            else:
+                return replace(state.log, error=_TOO_LARGE), state.bases
+            log, bases = fitted
             reading.retries = read_retries(self._client, revision) if log.holds else {}
         except PermissionDenied as error:
             return replace(state.log, error=self._missing_permission(readers, error)), state.bases
-        if any(len(pack(record)) > MOST_BYTES for record in (log, *reader.bases.values())):
-            return replace(state.log, error="too many keys have changed at once; write fewer"), state.bases
         reading.causes = causes
         reading.logged_at = now if log.pending != state.log.pending else reading.logged_at
-        return log, reader.bases
+        return log, bases
 
     def _missing_permission(self, readers: Readers, error: PermissionDenied) -> str:
         """Say which subtree the coordinator may not read, with the command that permits it."""
@@ -308,10 +313,8 @@ class Coordinator:
 
     def _record_writes(self, decisions: Iterable[Decision]) -> Iterator[ops.Operation]:
         """Yield one operation for each key that the decisions write; for the halt, the last one wins."""
-        writes: dict[str, RecordWrite] = {}
-        for decision in decisions:
-            writes.update(decision.writes)
-        for key, write in writes.items():
+        latest = {key: write for decision in decisions for key, write in decision.writes.items()}
+        for key, write in latest.items():
             operation = ops.delete(key) if write.value is None else ops.put(key, write.value)
             if write.is_guarded:
                 yield ops.txn([compare.mod_revision(key) == self.group.revision_of(key)], [operation])
@@ -336,6 +339,26 @@ class Coordinator:
             if not result.succeeded:
                 raise Deposed("its lease has expired")
             self._written_revision = result.revision
+
+
+def _fitted(
+    log: GroupLog, bases: dict[str, Base], stored: Mapping[str, Base]
+) -> tuple[GroupLog, dict[str, Base]] | None:
+    """Return the log and its bases so that each fits into a record; None if that is not possible.
+
+    A log that is too large loses its oldest stable writes, which only an undo needs. A base is measured with
+    all writes in it, so that it cannot outgrow the limit later, and a deletion always makes room.
+    """
+    new = {root: base for root, base in bases.items() if base != stored.get(root)}
+    if any(len(pack(base)) > MOST_BYTES for base in (new | writes.folded(bases, log.writes)).values()):
+        return None
+    depth = UNDO_DEPTH
+    while len(pack(log)) > MOST_BYTES:
+        if depth < 0:
+            return None
+        log, changed = writes.trimmed(log, bases, depth)
+        bases, depth = bases | changed, depth - 1
+    return log, bases
 
 
 def _take_election_key(

@@ -27,7 +27,7 @@ from etcd_fleet.state.values import ValueStore, read_subtrees
 
 logger = logging.getLogger(__name__)
 
-_MOST_STEPS = 8
+MOST_STEPS = 8
 """So many transactions are read from the history at a time. Earlier ones show only as revisions of keys."""
 _MOST_COPIES = 20
 """After so many copies of single writes, a subtree is copied as a whole."""
@@ -83,10 +83,12 @@ class KeyReader:
         log: GroupLog,
         bases: Mapping[str, Base],
         seen: dict[str, Entry],
+        most_steps: int,
     ) -> None:
         """``seen`` has the values of the pending writes, which this reading keeps up to date."""
         self.log, self.bases = log, {root: bases[root] for root in bases.keys() & readers.patterns.keys()}
         self._client, self._values, self._readers, self._seen = client, values, readers, seen
+        self._most_steps = most_steps
 
     @cached_property
     def _roots(self) -> list[str]:
@@ -123,7 +125,7 @@ class KeyReader:
     def _trigger_puts(self, newest: int) -> list[int]:
         """Return the revisions of the trigger's puts that the log lacks, as far as the history has them."""
         key, puts = self._readers.trigger, [newest]
-        while len(puts) < _MOST_STEPS and puts[0] - 1 > self.log.revision:
+        while len(puts) < self._most_steps and puts[0] - 1 > self.log.revision:
             earlier = (self._listing(puts[0] - 1) or {}).get(key)
             if earlier is None or earlier.mod_revision <= self.log.revision:
                 break
@@ -157,7 +159,7 @@ class KeyReader:
     ) -> Iterator[tuple[int, Sequence[str], Entries, Entries]]:
         """Yield revision and keys of each write since ``known``, with the store before and after it."""
         steps: list[tuple[int, Sequence[str], Entries, Entries]] = []
-        while (changed := self._readers.changed(known, listing)) and len(steps) < _MOST_STEPS:
+        while (changed := self._readers.changed(known, listing)) and len(steps) < self._most_steps:
             deleted = [(key, revision) for key in changed if key not in listing]
             dates = [write.revision for write in find_writes(self._client, deleted).values()]
             at = max([*dates, *(listing[key].mod_revision for key in changed if key in listing)], default=0)

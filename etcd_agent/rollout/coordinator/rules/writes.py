@@ -11,7 +11,7 @@ from etcd_fleet.protocol.entries import Revisions
 from etcd_fleet.protocol.group_log import Base, GroupLog, Write
 from etcd_fleet.protocol.holds import without_keys
 from etcd_fleet.protocol.records import UNDO_DEPTH
-from etcd_fleet.protocol.subtrees import within
+from etcd_fleet.protocol.subtrees import by_root, within
 
 _MOST_WRITES = 40
 """A longer log loses what no undo needs: overwritten values, and stable writes that have changed no file."""
@@ -68,17 +68,22 @@ def without_replaced_transactions(log: GroupLog) -> GroupLog:
     return replace(log, writes=tuple(each for each in writes if each.values or each.templates))
 
 
-def trimmed(log: GroupLog, bases: Mapping[str, Base]) -> tuple[GroupLog, dict[str, Base]]:
-    """Move the stable writes that no undo reaches into the base. Returns the log and the changed bases."""
+def trimmed(
+    log: GroupLog, bases: Mapping[str, Base], depth: int = UNDO_DEPTH
+) -> tuple[GroupLog, dict[str, Base]]:
+    """Move the stable writes before the last ``depth`` rollouts into the base.
+
+    Returns the log and the changed bases.
+    """
     is_long = len(log.writes) > _MOST_WRITES
     writes = _without_overwritten(log.writes) if is_long else log.writes
     reached = sorted({write.stable for write in writes if write.stable and write.rollout})
-    limit = reached[-UNDO_DEPTH - 1] if len(reached) > UNDO_DEPTH else 0
+    limit = reached[-depth - 1] if len(reached) > depth else 0
     old: list[Write] = []
     kept: list[Write] = []
     kept_keys: set[str] = set()
     for write in writes:
-        is_silent = is_long and not write.rollout
+        is_silent = (is_long or depth < UNDO_DEPTH) and not write.rollout
         if write.stable and (write.stable <= limit or is_silent) and kept_keys.isdisjoint(write.values):
             old.append(write)
         else:
@@ -91,9 +96,9 @@ def folded(bases: Mapping[str, Base], stable: Collection[Write]) -> dict[str, Ba
     """Return the bases that these stable writes change, with the writes in them."""
     log, keys = GroupLog(writes=tuple(stable)), dict.fromkeys(chain(*(each.values for each in stable)))
     return {
-        root: replace(base, keys=within(log.staged(base.keys), [root]))
-        for root, base in bases.items()
-        if keys and within(keys, [root])
+        root: replace(bases[root], keys=within(log.staged(bases[root].keys), [root]))
+        for root, own in by_root(keys, bases).items()
+        if own
     }
 
 
