@@ -49,7 +49,7 @@ _NAMED = 20
 @plan_options
 @IN_PARTS
 @PROPOSE
-@override_options(Override.DELETIONS, *OF_VALUES)
+@override_options(Override.DELETIONS, *OF_VALUES, Override.RETRY)
 @EXACT
 @with_selection
 @with_settings
@@ -77,6 +77,7 @@ def revert(
     in one transaction. Changes that do not fit into one are refused, unless you give --in-parts.
 
     With --change it may delete any number of keys, and restores every value that the hosts can still open.
+    It restores a value that a group has stopped only with --retry.
 
     \b
     Examples:
@@ -119,6 +120,8 @@ def revert(
             delivery.after(client, (KeyChange(key, wanted.get(key)) for key in undone))
             return
         delivery.guard(client, changes, lambda: selection.permanent_keys(client))
+        if change:
+            delivery.refuse_stopped(client, filter(None, (undone[each.key].prev_kv for each in changes)))
         if not in_parts and not propose:
             require_one_transaction(client, changes, FEWER_OR_IN_PARTS)
         show_plan(changes)

@@ -16,8 +16,9 @@ import click
 
 from etcd_client.client import Client
 from etcd_client.internal_keys import AGENTS
+from etcd_common.display import printable
 from etcd_common.display.streams import echo
-from etcd_common.overrides import take_overrides
+from etcd_common.overrides import Override, take_overrides
 from etcd_ctl.commandline import ARGUMENTS, REJECTED, Failure
 from etcd_ctl.fleet.delivery_options import DeliveryOptions
 from etcd_ctl.settings import Duration, Settings
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from etcd_client._tools.guard import Write
     from etcd_client._tools.proposal_format import Proposal
     from etcd_client.changeset import KeyChange
+    from etcd_client.types import KeyValue
     from etcd_fleet.operator.guarding import Prefixes
     from etcd_fleet.operator.problems import Problem
 
@@ -140,6 +142,20 @@ class Delivery(DeliveryOptions):
 
         prefixes = f"{self.agents_prefix}/rollout", f"{self.agents_prefix}/status"
         return [problem for _, problem in held_beside(client, *prefixes, self._user, keys)]
+
+    def refuse_stopped(self, client: Client, restored: Iterable[KeyValue]) -> None:
+        """Raise Failure if a group has stopped any of these earlier puts, unless --retry is given."""
+        from etcd_fleet.operator.undone import stopped_puts
+
+        if Override.RETRY in self.overrides:
+            return
+        puts = {kv.key.decode("utf-8", "surrogateescape"): kv.mod_revision for kv in restored}
+        for key, group in stopped_puts(client, f"{self.agents_prefix}/rollout", self._user, puts):
+            raise Failure(
+                f"{printable(key)} would get back a value that group {group} has stopped; nothing was "
+                f"written. Write a value that works, or give {Override.RETRY} if you mean it",
+                REJECTED,
+            )
 
     @property
     def _retried_keys(self) -> list[str]:

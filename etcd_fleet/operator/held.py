@@ -6,6 +6,7 @@ Functions with a client raise EtcdError.
 from __future__ import annotations
 
 import shlex
+from collections import Counter
 
 from etcd_client import Client, ops
 from etcd_client.changeset import KeyChange
@@ -63,7 +64,12 @@ def advice_about(group: Group, resource: str, part: HeldPart) -> str:
         return retry
     others = [each for each in held_by(group, resource, part.rollout) if each.changes != part.changes]
     if has_other_changes or (others and all(revisions)):
-        return revert(part.suspects or revisions)
+        at_fault = part.suspects or revisions
+        writes = Counter(key for change in part.changes for key in change.keys)
+        keys = sorted({key for change in part.changes if change.revision in at_fault for key in change.keys})
+        if any(writes[key] > 1 for key in keys):
+            return write_anew(keys, "a revert would bring back an earlier write that is held too")
+        return revert(at_fault)
     return f"etcd-py-agent {command_for('undo', group.paths.group, resource, part.rollout)} --keys"
 
 

@@ -23,8 +23,10 @@ from etcd_fleet.protocol.paths import Paths
 
 if TYPE_CHECKING:
     from etcd_fleet.operator.problems import Problem
+    from etcd_fleet.protocol.group_log import Write
     from etcd_fleet.protocol.progress import Progress
     from etcd_fleet.protocol.records import HeldPart, PartPattern
+    from etcd_fleet.state.group import ResourceState
 
 _MOST_REPORTS = 1000
 """Each put reads the reports, so a large fleet gives only a sample."""
@@ -71,6 +73,36 @@ def value_warnings(
                         f"Warning: the same value {fate} in group {paths.group}, as {key}; "
                         f"see `rollout {command} {quote(paths.group)}`"
                     )
+
+
+def stopped_puts(
+    client: Client, prefix: str, user: str | None, puts: Mapping[str, int]
+) -> Iterator[tuple[str, str]]:
+    """Yield the keys whose puts of these revisions a group had stopped when they were overwritten.
+
+    Each comes with the name of that group.
+    """
+    from etcd_fleet.state.group import Group  # Slow to import, and seldom needed.
+
+    with suppress(EtcdError):
+        for paths in _groups(client, prefix, user):
+            folders = map(paths.folder, ("keys", "log", "history", "state"))
+            group = Group(paths, chain(*(client.get_prefix(folder).kvs for folder in folders)))
+            for state in group.resources.values():
+                yield from ((key, paths.group) for key, at in _corrected_puts(state) if puts.get(key) == at)
+
+
+def _corrected_puts(state: ResourceState) -> Iterator[tuple[str, int]]:
+    """Yield key and revision of each put that has failed or was undone, and was then overwritten."""
+    rollouts = (each for each in state.rollouts() if each.has_failed or each.is_undone)
+    failed = {change.revision for each in rollouts for change in each.changes}
+    previous: dict[str, Write] = {}
+    for write in state.log.writes:
+        for key in write.keys:
+            # A write that became stable before its successor has been the last good value after all.
+            if (old := previous.get(key)) and old.revision in failed and old.stable == write.stable:
+                yield key, old.values[key]
+            previous[key] = write
 
 
 def _failed_values(

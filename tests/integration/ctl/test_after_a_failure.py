@@ -248,3 +248,24 @@ def test_a_failed_value_is_remembered_after_its_key_has_been_repaired(shop, repa
     said = shop.ctl("copy /other/ /production/ --yes")
     assert "in group web, as /shop/value; see `rollout history web`" in said
     assert ("as /shop/more" in said) == ("undo" in repair)
+
+
+def test_the_revert_of_a_correction_brings_the_stopped_value_back_only_with_retry(shop, tmp_path):
+    def revert(change, *options):
+        return run_ctl(shop.url, "revert", "--change", str(change), "--yes", *options)
+
+    def put(value):
+        shop.ctl(f"put /shop/value {value} --wait")
+        with Client(shop.url) as client:
+            return client.get("/shop/value").mod_revision
+
+    put("bad")
+    shop.await_status("#2: HALTED")
+    correction = put("first")
+    assert revert(put("second"), "--wait").returncode == 0, "the correction itself has not failed"
+    refused = revert(correction)
+    assert refused.returncode == 7 and "/shop/value" in refused.stderr and "--retry" in refused.stderr
+    assert "first" in shop.ctl("get /shop/value")
+    (tmp_path / "refused").write_text("nothing")
+    assert revert(correction, "--retry", "--wait").returncode == 0
+    assert (tmp_path / "app.conf").read_text() == "bad"

@@ -6,9 +6,12 @@ import pytest
 
 from etcd_agent.model.settings import Report
 from etcd_fleet.operator.compacted import substitutes
+from etcd_fleet.operator.held import advice_about
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.operator.waiting import GroupObserver
+from etcd_fleet.protocol.records import Change, HeldPart
+from etcd_fleet.state.group import Group
 from tests.properties.fleet_host import PATHS
 from tests.unit.agent.test_rollout_rules import group, having
 from tests.waiting import WAIT_S
@@ -93,3 +96,15 @@ def test_an_undo_after_a_burst_of_writes_takes_back_only_the_later_change(pause_
     world.put("/app/a", "mistake")
     world.run(4)
     assert plan_undo(read_group(world.client, PATHS)) == {"app": burst.number}
+
+
+def test_no_advice_reverts_a_correction_to_the_wrong_value_before_it():
+    first, correction, other = Change(5, ("/app/a",)), Change(7, ("/app/a",)), Change(6, ("/app/b",))
+    records = Group(PATHS, ())
+    for suspects, changes, advice in (
+        ((7,), (first, other, correction), "write a value that works to /app/a"),
+        ((5, 7), (first, other, correction), "write a value that works to /app/a"),
+        ((6,), (first, other, correction), "etcd-pyctl revert --change 6 "),
+    ):
+        part = HeldPart("a", changes=changes, suspects=suspects, rollout=2)
+        assert advice_about(records, "app", part).startswith(advice)
