@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import sys
 from dataclasses import replace
 
@@ -13,7 +14,7 @@ from etcd_agent.model.settings import Safety
 from etcd_client import ops
 from tests.properties import fleet_stops
 from tests.properties.applying_host import ApplyingHost
-from tests.properties.fleet_parts import Parts
+from tests.properties.fleet_parts import PARTS, Parts
 from tests.properties.fleet_programs import Programs
 from tests.properties.fleet_world import World
 
@@ -50,6 +51,23 @@ class Sensitive(Plain):
 
 class SensitiveWithoutCopies(Sensitive):
     safety = Safety(sensitive_backups=False)
+
+    def has_lost_values(self):
+        """Whether hosts run a value that is overwritten, and that a compaction has taken from the history."""
+        replaced_at, latest = {}, {}
+        for event in self.store.history:
+            replaced_at[latest.get(event.kv.key)] = event.kv.mod_revision
+            latest[event.kv.key] = event.kv.value.decode()
+        running = (
+            files[name] for files in self.files("app").values() if files for name in (*PARTS, "weight")
+        )
+        return any(replaced_at.get(value, math.inf) <= self.store.compacted for value in running if value)
+
+    def check_all_have_files(self):
+        """As the manual says, a new host gets no files while the old value of a held write is nowhere."""
+        if all(self.files("app").values()) or not self.has_lost_values():
+            return super().check_all_have_files()
+        assert "is held" in self.status() and not self.operator.is_applied(), self.status()
 
 
 class Triggered(Plain):

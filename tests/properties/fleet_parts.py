@@ -129,6 +129,9 @@ class Parts(Programs):
             f"{complaint}: {self.status()}"
         )
 
+    def check_all_have_files(self):
+        assert all(self.files("app").values()), f"a host has no files: {self.status()}"
+
     def status(self):
         group, stored = self.operator.look()
         return "\n".join(map(str, group_lines(view_of(group, [], 0, stored))))

@@ -75,7 +75,7 @@ def stopped_values_stay_stopped(seed, world_type=Parts, events=EVENTS):
         world.join(has_layer=False)
     world.write(**{world.random.choice(PARTS): "good"})
     world.settle()
-    assert all(world.files("app").values()), f"a host has no files: {world.status()}"
+    world.check_all_have_files()
     if len(world.resources) == 1:  # Failures of the other resource may have halted the group.
         world.stops["app"].check_at_rest([host.label for host in world.hosts], world.operator.is_applied())
     world.write(**dict.fromkeys(PARTS, "good"))

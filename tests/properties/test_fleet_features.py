@@ -156,6 +156,7 @@ def no_host_without_the_old_value_loads_a_stopped_one(world):
         host.start()
     world.join(has_layer=False)
     world.run(40)
+    assert world.files("app")["h2"] is None and world.has_lost_values()
     assert not world.operator.is_applied()
     world.write(b="good")
     world.run(60)
@@ -237,12 +238,7 @@ STORIES = {
 @pytest.mark.parametrize("seed", range(SEEDS))
 @pytest.mark.parametrize("feature", FEATURES)
 def test_stopped_values_stay_stopped(feature, seed):
-    try:
-        simulate(feature, seed)
-    except AssertionError as failure:
-        if feature == "sensitive-without-copies" and "a host has no files" in str(failure):
-            pytest.xfail("without copies, a compaction takes the last good values from a new host")
-        raise
+    simulate(feature, seed)
 
 
 @pytest.mark.parametrize(("feature", "story"), [(name, each) for name in STORIES for each in STORIES[name]])
