@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import click
 
 from etcd_agent.cli.support import LoadConfig
 from etcd_agent.errors import printable
-from etcd_agent.fleet.permissions import needs
+from etcd_agent.fleet.permissions import Need, needs, needs_of_coordinator
 from etcd_agent.model.keys import key_part
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.store.certificate_user import user_of
@@ -30,6 +30,9 @@ def roles(
     """Print the commands that create this agent's role and user.
 
     The role has exactly the permissions that the configuration needs. Sends nothing to the store.
+
+    The agents of a group also share the role keys-of-GROUP, to which the commands of each host add its keys.
+    So whichever agent coordinates the group may read the keys of all its hosts.
 
     It is for an agent without an invitation, or with etcd as the store. Read the output, and run it as root
     of the store with `sh -e`. After a change of the configuration, run it again without -e: that the names
@@ -55,9 +58,7 @@ def commands(
     """The lines of a shell script."""
     yield printable(f"# The permissions of the agent on {config.host_id}, from {config.source}")
     yield shlex.join([program, "role", "add", role])
-    for need in needs(config):
-        yield printable(f"# {need.reason}")
-        yield shlex.join([program, "role", "grant-permission", role, *arguments(need.permission)])
+    yield from _grants(program, role, needs(config))
     add = [program, "user", "add", user]
     password_file = config.credentials.password_file or ""
     if not config.credentials.username and user == user_of(config.credentials):
@@ -73,6 +74,20 @@ def commands(
     else:
         yield f"{shlex.join([*add, '--interactive=false'])} < {shlex.quote(password_file)}"
     yield shlex.join([program, "user", "grant-role", user, role])
+    if config.rollout.group:
+        shared = f"keys-of-{key_part(config.rollout.group)}"
+        yield "# Any agent may coordinate the group, so all share a role for the keys of all its hosts"
+        get, create = (shlex.join([program, "role", verb, shared]) for verb in ("get", "add"))
+        yield f"{get} >/dev/null 2>&1 || {create}"
+        yield from _grants(program, shared, needs_of_coordinator(config))
+        yield shlex.join([program, "user", "grant-role", user, shared])
+
+
+def _grants(program: str, role: str, wanted: Iterable[Need]) -> Iterator[str]:
+    """The lines that give a role these permissions, each after its reason."""
+    for need in wanted:
+        yield printable(f"# {need.reason}")
+        yield shlex.join([program, "role", "grant-permission", role, *arguments(need.permission)])
 
 
 def arguments(permission: Permission) -> tuple[str, ...]:

@@ -61,15 +61,29 @@ def needs(config: AgentConfig) -> Iterator[Need]:
         yield Need(Permission("write", _below(answers_prefix(config))), "plans of the host")
 
 
+def needs_of_coordinator(config: AgentConfig) -> Iterator[Need]:
+    """Yield the permissions that each agent of the group needs for this host, because any may coordinate."""
+    staged = (resource for resource in config.resources if resource.rollout.group)
+    for top in minimal_ranges(top for resource in staged for top in resource.ranges):
+        yield Need(Permission("read", _subtree(top)), f"keys of {config.host_id}")
+    yield from _copies(config)
+
+
+def _copies(config: AgentConfig) -> Iterator[Need]:
+    """Yield the permissions for the copies of the keys that the host reads."""
+    rollout = config.rollout
+    for resource in config.resources:
+        for subtree in subtrees_of(resource) if resource.rollout.group else ():
+            folder = copies_folder(rollout.last_good_prefix, rollout.group, resource.name, subtree.root)
+            yield Need(Permission("readwrite", _below(folder)), f"last good state of {subtree.root}")
+
+
 def _rollout_needs(config: AgentConfig) -> Iterator[Need]:
     """Yield the permissions of a member of a group. Any member may become its coordinator."""
     paths = Paths(config.rollout.prefix, config.rollout.group)
     yield Need(Permission("readwrite", _below(paths.top)), f"rollout of group {paths.group}")
     yield Need(Permission("read", _key(paths.policy)), f"policy of group {paths.group}")
-    for resource in config.resources:
-        for subtree in subtrees_of(resource) if resource.rollout.group else ():
-            folder = copies_folder(config.rollout.last_good_prefix, paths.group, resource.name, subtree.root)
-            yield Need(Permission("readwrite", _below(folder)), f"last good state of {subtree.root}")
+    yield from _copies(config)
     for canary in config.rollout.canary:
         if canary != config.host_id:
             key = host_key(config.report.prefix, canary)

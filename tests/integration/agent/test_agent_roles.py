@@ -98,7 +98,13 @@ def execute(script: str, store: Store) -> None:
     environment |= {"ETCDCTL_CERT": store.certificate, "ETCDCTL_KEY": store.key}
     environment |= {"ETCDCTL_USER": ROOT["user"], "ETCDCTL_PASSWORD": ROOT["password"]}
     for line in script.splitlines():
-        program, *words = shlex.split(line, comments=True) or ["#"]
+        condition, _, command = line.rpartition(" >/dev/null 2>&1 || ")
+        if (
+            condition
+            and not CliRunner().invoke(commands, shlex.split(condition)[1:], env=environment).exit_code
+        ):
+            continue
+        program, *words = shlex.split(command, comments=True) or ["#"]
         if program == "#":
             continue
         assert program == "etcd-pyctl"
@@ -134,6 +140,8 @@ def test_the_printed_role_is_enough_and_permits_nothing_else(store: Store, tmp_p
             config.write_text(head(store, tmp_path, name) + config.read_text() + SCHEMAS)
             (config.parent / "services.d").mkdir()
             (config.parent / "services.d" / "web.toml").write_text(SERVICE)
+            resource = config.parent / "conf.d" / "app.toml"  # Whoever coordinates must read these keys too.
+            resource.write_text(resource.read_text().replace('["/app"]', f'["/app", "/hosts/{name}"]'))
             printed = printed_by(config)
             assert "the secret of" not in printed
             execute(printed, store)
@@ -156,7 +164,14 @@ def test_the_printed_role_is_enough_and_permits_nothing_else(store: Store, tmp_p
         assert "denied" not in "".join(map(fleet.log, fleet.names))
 
         with store.client(user="h01", password="the secret of h01") as agent:
-            for key in ("/app2", "/services/web/h00", "/_agents/status/h02/app", "/_agents/rollout/db/halt"):
+            assert agent.get("/hosts/h00/value") is None
+            for key in (
+                "/app2",
+                "/hosts/h02",
+                "/services/web/h00",
+                "/_agents/status/h02/app",
+                "/_agents/rollout/db/halt",
+            ):
                 with pytest.raises(PermissionDenied):
                     agent.get(key)
             for key in ("/app/value", "/services/web/h00", "/_agents/status/h00/app", "/_schemas/app"):

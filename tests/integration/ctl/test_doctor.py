@@ -371,7 +371,7 @@ def test_agents(tmp_path: Path) -> None:
             if line.startswith("etcd-pyctl user add"):
                 store.follow(f'etcd-pyctl user add "{first}:{password.read_text()}"')
             elif line.startswith("etcd-pyctl"):
-                store.follow(line)
+                store.follow(line.rpartition(" || ")[2])
         store.follow(advice.partition("only then: ")[2])
         store.user = ("--user", f"root:{PASSWORD}")
         fleet.start(first)

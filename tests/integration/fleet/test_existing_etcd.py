@@ -45,7 +45,7 @@ def test_a_group_whose_user_is_a_certificate(kind, flags, tmp_path):
         with_tls(kind, tmp_path, issuer, *flags) as server,
         AgentFleet(tmp_path, 1, [server.url], f"{head}plan.enabled = true\n") as fleet,
     ):
-        grants = re.findall(r"(?m)^etcd-pyctl (.*)", fleet.run("h00", "roles").stdout)
+        grants = re.findall(r"(?m)^(?:.* \|\| )?etcd-pyctl (.*)", fleet.run("h00", "roles").stdout)
         assert "user add web --no-password" in grants
         for command in (*grants, "user add root --no-password", "auth enable", "put /app/value 1"):
             ctl(command)

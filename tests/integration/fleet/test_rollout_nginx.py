@@ -96,7 +96,10 @@ class Site:
             stack.callback(nginx.terminate)
             script = self.run("--config", str(fleet.config(name)), "roles", user=None).stdout
             for line in script.splitlines():
-                command, _, password_file = line.partition(" < ")
+                condition, _, rest = line.rpartition(" >/dev/null 2>&1 || ")
+                if condition and run_ctl(url, *shlex.split(condition)[1:]).returncode == 0:
+                    continue
+                command, _, password_file = rest.partition(" < ")
                 if words := shlex.split(command, comments=True)[1:]:
                     assert run_ctl(url, *words, stdin=b"secret" if password_file else b"").returncode == 0
 

@@ -92,3 +92,14 @@ def test_the_commands_are_safe_for_a_shell(tmp_path: Path) -> None:
     assert list(commands(config, "etcdctl", "a;b", "r"))[8] == (
         f"etcdctl user add 'a;b' --interactive=false < '{password}'"
     )
+
+
+def test_the_agents_of_a_group_share_a_role_for_the_keys_of_its_resources(tmp_path: Path) -> None:
+    outside = resource("/own", dest="/b") + "[rollout]\nurgent = true\n"
+    config = load_config(tmp_path, {"a": resource("/app"), "b": outside}, {}, HEAD)
+    assert [line for line in commands(config, "etcdctl", "me", "r") if "keys-of-web" in line] == [
+        "etcdctl role get keys-of-web >/dev/null 2>&1 || etcdctl role add keys-of-web",
+        "etcdctl role grant-permission keys-of-web read /app /app0",
+        "etcdctl role grant-permission keys-of-web readwrite --prefix /_last_good/web/a/%2Fapp/",
+        "etcdctl user grant-role me keys-of-web",
+    ]
