@@ -82,7 +82,11 @@ class GroupObserver:
     def is_rollout_coming(self, group: Group) -> bool:
         """Whether the stored keys are neither last good nor in a rollout yet."""
         for resource, state in group.resources.items():
-            listed = {change.revision for change in state.progress.changes if state.progress.is_open}
+            rollout = state.progress
+            listed = {change.revision for change in rollout.changes if rollout.is_open}
+            # A stopped rollout also lists the correction that is about to replace it.
+            newer = (each for each in state.log.carried if each.bundle > rollout.bundle)
+            listed -= {each.revision for each in newer if not rollout.is_running}
             for member, status in group.living(resource).items():
                 awaited = self._stored.awaited_by(state, member)
                 writes = [each for each in awaited if each in state.log.free and each.revision not in listed]

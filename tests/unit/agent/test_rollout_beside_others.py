@@ -1,5 +1,6 @@
 """A rollout beside a program's leases, a broken new host, and a compaction."""
 
+import itertools
 from types import SimpleNamespace
 
 import pytest
@@ -108,3 +109,20 @@ def test_no_advice_reverts_a_correction_to_the_wrong_value_before_it():
     ):
         part = HeldPart("a", changes=changes, suspects=suspects, rollout=2)
         assert advice_about(records, "app", part).startswith(advice)
+
+
+def test_a_command_waits_until_a_correction_has_replaced_the_halted_rollout():
+    world = group(hosts=3, canaries=1, max_failures=0)
+    world.put("/app/a", "bad")
+    world.run(20)
+    halted = world.operator.rollout()
+    for host in world.hosts:
+        host.passes["app"] = itertools.repeat(None)  # A pass that does not end keeps the next from coming.
+    revision = world.client.put("/app/a", "corrected").revision
+    next(host.coordinator for host in world.hosts if host.coordinator).noticed.add("app")
+    world.run(3)
+    observer = GroupObserver(world.client, PATHS, Report().prefix)
+    records = observer.look().group
+    assert records.resources["app"].progress.number == halted.number
+    assert records.resources["app"].log.carried[-1].revision == revision
+    assert observer.is_rollout_coming(records)
