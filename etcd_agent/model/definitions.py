@@ -70,6 +70,11 @@ def template_name(resource: Resource) -> str:
     return f"{_digest(texts)}.{_digest(settings)}.{_digest(urgent)}"
 
 
+def common_template_name(resource: Resource) -> str:
+    """Return the name that the definition has on all hosts, whatever their labels make of its layers."""
+    return template_name(replace(resource, layers=()))
+
+
 def own_template_name(resource: Resource) -> str:
     """Return a hash-based name for the resource's own templates and settings, ignoring the templates of
     plugins.

@@ -259,7 +259,7 @@ def _describe_version(state: ResourceState, member: str) -> str:
         return f"rolled back, without {', '.join(status.left_out)}"
     if not runs_stable_bundle(state, member):
         has_deployed = any(status.template in write.templates for write in writes_run_by(state, member))
-        names = status.templates[:1] if has_deployed else status.templates[-1:]
+        names = status.templates[:1] if has_deployed else status.templates[:2][-1:]
         return ", templates ".join([f"revision {revision_run_by(state, member)}", *map(text_hash, names)])
     pending = {text_hash(name) for write in state.log.pending for name in write.templates}
     if len(status.templates) == 1 and text_hash(status.template) in pending:

@@ -234,7 +234,10 @@ class HostStatus(SparseRecord):
     patterns: tuple[PartPattern, ...] = ()
     """The patterns of the resource's parts."""
     templates: tuple[str, ...] = ()
-    """The name of its deployed templates, followed by that of the stable ones if those are others."""
+    """The name of its deployed templates, followed by that of the stable ones if those are others.
+
+    The name of the deployment on all hosts comes third, unless only this host's labels have changed.
+    """
     policy: Rollout = field(default_factory=Rollout)
 
     # What it runs

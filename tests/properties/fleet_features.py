@@ -65,9 +65,10 @@ class SensitiveWithoutCopies(Sensitive):
 
     def check_all_have_files(self):
         """As the manual says, a new host gets no files while the old value of a held write is nowhere."""
-        if all(self.files("app").values()) or not self.has_lost_values():
-            return super().check_all_have_files()
-        assert "is held" in self.status() and not self.operator.is_applied(), self.status()
+        if not all(self.files("app").values()) and self.has_lost_values():
+            assert "is held" in self.status() and not self.operator.is_applied(), self.status()
+        else:
+            super().check_all_have_files()
 
 
 class Triggered(Plain):

@@ -13,6 +13,7 @@ import pytest
 from etcd_agent.apply.service import probes
 from tests.properties.fleet_features import FEATURES, simulate
 from tests.properties.fleet_programs import FAILOVER_S
+from tests.properties.fleet_world import URGENT
 
 SEEDS = int(os.environ.get("APPLIER_SEEDS", "1"))
 
@@ -244,6 +245,43 @@ def test_stopped_values_stay_stopped(feature, seed):
 @pytest.mark.parametrize(("feature", "story"), [(name, each) for name in STORIES for each in STORIES[name]])
 def test_one_rule_holds_for_each_kind_of_change(feature, story):
     story(FEATURES[feature](0, has_parts=False, hosts=2))
+
+
+class OwnSettings(FEATURES["plain"]):
+    """Each host has a layer of its own, and gets its resource file at its own time."""
+
+    def __init__(self, *arguments, **settings):
+        self.modes = {}
+        super().__init__(*arguments, **settings)
+
+    def with_features(self, resource):
+        mode = self.modes.get(resource.layers[-1], 0o644)
+        templates = tuple(replace(each, mode=mode) for each in resource.templates)
+        return replace(resource, templates=templates, layer_patterns=("", "/hosts/%H"))
+
+    def deploy_mode(self, host, mode):
+        self.modes[f"/hosts/{host.name}"] = mode
+        host.configure(URGENT)
+
+    def having_mode(self, mode):
+        return [host.name for host in self.hosts if host.disk.files["/out/app"].mode == mode]
+
+
+def test_undone_settings_stay_stopped_on_a_host_that_gets_them_later():
+    world = OwnSettings(0, has_parts=False, hosts=3)
+    first, second, _ = world.hosts
+    world.deploy_mode(first, 0o640)
+    assert world.time_until(lambda: world.having_mode(0o640), 30) <= 30
+    world.undo(keys=False)
+    world.run(30)
+    world.deploy_mode(second, 0o640)
+    assert world.time_until(lambda: world.having_mode(0o640), 60) > 60, "they have met another canary"
+    assert not world.operator.is_applied()
+    for host in reversed(world.hosts):
+        world.deploy_mode(host, 0o600)
+        world.run(20)
+    world.settle()
+    assert len(world.having_mode(0o600)) == 3 and world.operator.is_applied()
 
 
 def test_a_repair_of_the_files_loses_no_retry():

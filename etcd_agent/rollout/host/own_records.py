@@ -11,7 +11,7 @@ from itertools import combinations
 from typing import Any
 
 from etcd_agent.errors import ProbeError, StoreError
-from etcd_agent.model.definitions import subtrees_of
+from etcd_agent.model.definitions import common_template_name, subtrees_of
 from etcd_agent.model.gate import PassResult
 from etcd_agent.model.results import ROLLED_BACK, WAITING, PassOutcome
 from etcd_agent.model.settings import Resource, Rollout
@@ -297,6 +297,9 @@ class OwnRecords:
             dict.fromkeys(shaping_name(each.template) for each in (newest, versions.stable or newest))
         )
         is_deployed = len(templates) == 1 or any(templates[0] in write.templates for write in log.pending)
+        if versions.stable and len(templates) > 1:
+            new, old = (shaping_name(common_template_name(it.resource)) for it in (newest, versions.stable))
+            templates += (new,) if new != old else ()
         self._changed_keys = {key for write in versions.carried for key in write.keys}
         hidden = sorted(key for key in self._changed_keys if _is_overridden(key, wanted or newest))
         is_same = (

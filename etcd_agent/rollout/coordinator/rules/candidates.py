@@ -46,10 +46,13 @@ def log_deployments(decision: Decision) -> None:
 def _add_deployment(decision: Decision, writes: list[Write], member: str) -> None:
     """Add a member's templates to the pending deployment of the same text, or begin a deployment.
 
-    Hosts can have settings of their own in one deployment, so only a new text shows that it is the same. New
-    settings on the host that has rolled it back are a correction.
+    Hosts can have settings of their own in one deployment, so a new text or the name without layers shows
+    that it is the same. New settings on the host that has rolled it back are a correction.
     """
-    name, stable = decision.observed.statuses[member].templates[:2]
+    name, stable, *common = decision.observed.statuses[member].templates
+    # No name is in two pending deployments, because the stop of one would hold the other too.
+    taken = {name, *(known for each in writes if not each.stable for known in each.templates)}
+    names = (name, *(each for each in common if each not in taken))
     same = (at for at, each in enumerate(writes) if text_hash(name) in map(text_hash, each.templates))
     if (index := max(same, default=None)) is not None:
         last = writes[index]
@@ -58,11 +61,12 @@ def _add_deployment(decision: Decision, writes: list[Write], member: str) -> Non
         if last.stable:  # The host was away while the others have tested this text.
             is_same = is_new_text and not any(each.templates for each in writes[index + 1 :])
         else:
-            is_same = not failed or (is_new_text and decision.observed.host_of(member) not in failed)
+            is_known = is_new_text or not set(common).isdisjoint(last.templates)
+            is_same = not failed or (is_known and decision.observed.host_of(member) not in failed)
         if is_same:
-            writes[index] = replace(last, templates=(*last.templates, name))
+            writes[index] = replace(last, templates=tuple(dict.fromkeys((*last.templates, *names))))
             return
-    writes.append(Write(decision.group.revision, templates=(name,)))
+    writes.append(Write(decision.group.revision, templates=names))
 
 
 def wanted_writes(decision: Decision) -> list[Write]:
