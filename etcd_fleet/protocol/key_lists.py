@@ -51,7 +51,6 @@ def _cut(record: Progress) -> Progress:
         changes=tuple(changes),
         key_list="",
         blamed=(),
-        patterns=(),
     )
 
 

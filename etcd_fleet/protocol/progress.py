@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult
-from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart, PartPattern
+from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart
 from etcd_fleet.protocol.subtrees import overlap
 
 
@@ -109,8 +109,6 @@ class Progress:
     """The first error, or else the undo."""
     blamed: tuple[HeldPart, ...] = field(default=(), kw_only=True)
     """The holds of its writes, while it is open. Readers fill this in from the ``GroupLog``."""
-    patterns: tuple[PartPattern, ...] = field(default=(), kw_only=True)
-    """With ``blamed``: the patterns of the resource's parts."""
     overtaken: tuple[str, ...] = field(default=(), kw_only=True)
     """Those of its keys that were held when it ended."""
     suspects: tuple[int, ...] = field(default=(), kw_only=True)
@@ -251,7 +249,6 @@ class Progress:
             failed=self.failed if result is RolloutResult.COMPLETED else (),
             cause="" if result is RolloutResult.COMPLETED else self.cause,
             blamed=(),
-            patterns=(),
             may_be_cancelled=False,
             ended=now,
             ended_revision=revision,

@@ -20,19 +20,14 @@ def shaping_name(name: str) -> str:
     return ".".join(name.split(".")[:2])
 
 
-def may_render_differently(one: str, other: str) -> bool:
-    """Whether templates of these names can give different files. Urgent patterns have no effect on that."""
-    return shaping_name(one) != shaping_name(other)
-
-
 def is_among(deployed: str, good: str, names: Iterable[str]) -> bool:
     """Whether a host's ``deployed`` templates differ from its last ``good`` ones, and match one of ``names``.
 
     All arguments are template names, which consist of hashes. If the template text has changed, only the text
     is compared, because the settings can differ between hosts. Otherwise the settings are compared too.
     """
-    if not good or not may_render_differently(deployed, good):
+    if not good or shaping_name(deployed) == shaping_name(good):
         return False
     if text_hash(deployed) != text_hash(good):
         return text_hash(deployed) in map(text_hash, names)
-    return not all(may_render_differently(name, deployed) for name in names)
+    return shaping_name(deployed) in map(shaping_name, names)

@@ -89,7 +89,7 @@ class ResourceState:
 def with_holds(progress: Progress, log: GroupLog) -> Progress:
     """Return a rollout with the holds of its writes, if it is open."""
     blamed = tuple(part for part in log.whole_holds if progress.is_open and part.rollout == progress.number)
-    return replace(progress, blamed=blamed, patterns=log.patterns if blamed else ())
+    return replace(progress, blamed=blamed)
 
 
 class Group:

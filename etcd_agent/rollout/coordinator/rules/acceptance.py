@@ -112,7 +112,7 @@ def _accept(decision: Decision, proven: Collection[Write], of_rollout: Collectio
         changed.append(replace(write, stable=number, rollout=rollout, undone=0) if is_accepted else write)
         staying.update(() if changed[-1].stable else write.keys)
     if not log.stable:  # No undo goes back before the first bundle.
-        decision.put_bases(writes.folded(decision.bases, [write for write in changed if write.stable]))
+        decision.bases |= writes.folded(decision.bases, [write for write in changed if write.stable])
         changed = [write for write in changed if not write.stable]
     elif changed == list(log.writes):
         return

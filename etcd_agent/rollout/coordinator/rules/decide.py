@@ -54,7 +54,7 @@ def decide(decision: Decision) -> None:
     if decision.log.writes != decision.stored.log.writes:
         log, bases = writes.trimmed(decision.log, decision.bases)
         decision.change_log(writes=log.writes)
-        decision.put_bases(bases)
+        decision.bases |= bases
     decision.put_log()
     guidance.guide_members(decision)
     decision.put_progress()

@@ -167,10 +167,6 @@ class Decision:
             if "writes" in changed or is_withdrawal or "candidate" in changed:
                 self.observed = ObservedState(self.group, self.resource, self.log)
 
-    def put_bases(self, bases: Mapping[str, Base]) -> None:
-        """Replace the bases of these roots."""
-        self.bases |= bases
-
     def put_log(self) -> None:
         """Plan to write the bases that have changed, and then the log if anything has."""
         stored, number = self.stored, self.next_number
