@@ -16,9 +16,9 @@ from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import read_keys
 from etcd_client import EtcdError, PermissionDenied, ops
+from etcd_fleet.protocol.bundles import wanted_with_write
 from etcd_fleet.protocol.entries import Revisions, with_keys_from
 from etcd_fleet.protocol.group_log import merged
-from etcd_fleet.protocol.holds import wanted_with_write
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.subtrees import split_urgent, within
 from etcd_fleet.state.batches import read_all

@@ -20,11 +20,7 @@ from etcd_fleet.commands.reviewing import changes_to_review, check_number, revie
 from etcd_fleet.operator.actions import check_is_latest
 from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
 from etcd_fleet.operator.guarding import NotPermitted, Refused, guard, permits
-from etcd_fleet.operator.held import (
-    held_by,
-    latest_stops,
-    plan_held_restore,
-)
+from etcd_fleet.operator.held import command_for, held_by, latest_stops, plan_held_restore
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.restore_keys import plan_earlier_restore, plan_restore, restore_keys
 from etcd_fleet.operator.review import (
@@ -40,9 +36,7 @@ from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Change
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.undo_scope import UndoTargets, is_followed, undoable_rollouts
-from etcd_fleet.views.rollouts import (
-    change_line,
-)
+from etcd_fleet.views.rollouts import change_line
 
 _SHOWN_KEYS = 20
 _EARLIER_ROLLOUTS = 3
@@ -276,11 +270,11 @@ def _refuse_bad_return(
         return
     for change in changes_of(client, rollouts):
         echo(change_line(change), err=True)
-    commands = []
-    for resource in targets:
-        options = ["--resource", resource, "--rollout", str(group.resources[resource].progress.number)]
-        options += ["--keys"] if keys else []
-        commands.append(shlex.join([caller.program, "rollout", "undo", group.paths.group, *options]))
+    numbers = {resource: group.resources[resource].progress.number for resource in targets}
+    commands = (
+        f"{caller.program} {command_for('undo', group.paths.group, *pair)}{' --keys' * bool(keys)}"
+        for pair in numbers.items()
+    )
     raise NotApplicable(
         f"this undo would return to {objection}, so nothing was done. If you mean it: {' && '.join(commands)}"
     )

@@ -11,7 +11,7 @@ from etcd_fleet.operator.status import all_held
 from etcd_fleet.protocol.advice import advice_for, retry_alone
 from etcd_fleet.protocol.codes import Reason, State
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import TEMPLATES, HeldPart
+from etcd_fleet.protocol.records import TEMPLATES, HeldPart, first_of
 from etcd_fleet.protocol.reports import HeldOnHosts
 from etcd_fleet.state.group import Group
 
@@ -116,8 +116,7 @@ def problems_on(held: Iterable[HeldOnHosts]) -> Iterator[Problem]:
     for each in held:
         parts.setdefault((each.resource, *each.hosts), []).append(each.part.as_part())
     for (resource, *hosts), own in parts.items():
-        more = f" and {len(hosts) - _SHOWN_HOSTS} more" * (len(hosts) > _SHOWN_HOSTS)
-        yield from reported_problems(resource, f"{resource} on {', '.join(hosts[:_SHOWN_HOSTS])}{more}", own)
+        yield from reported_problems(resource, f"{resource} on {first_of(hosts, _SHOWN_HOSTS)}", own)
 
 
 def _each_write_once(parts: Iterable[HeldPart]) -> list[HeldPart]:

@@ -57,11 +57,16 @@ def read_overview(client: Client, paths: Paths) -> Group:
         return Group(paths, chain.from_iterable(read_all(client, reads)))
 
 
+def read_folders(client: Client, paths: Paths, *kinds: str) -> Group:
+    """Read only these kinds of a group's records."""
+    reads = [ops.get_prefix(paths.folder(kind)) for kind in kinds]
+    return Group(paths, chain.from_iterable(read_all(client, reads)))
+
+
 def read_history(client: Client, paths: Paths) -> list[Progress]:
     """Read the ended rollouts and the open ones of all resources, oldest first."""
     with needing(f"read {paths.top}"):
-        reads = [ops.get_prefix(paths.folder(kind)) for kind in ("keys", "history", "state")]
-        group = Group(paths, chain.from_iterable(read_all(client, reads)))
+        group = read_folders(client, paths, "keys", "history", "state")
     rollouts = [rollout for state in group.resources.values() for rollout in state.rollouts()]
     return sorted(rollouts, key=lambda rollout: (rollout.started, rollout.resource))
 

@@ -11,7 +11,7 @@ from etcd_client import Client, PermissionDenied
 from etcd_fleet.operator.doubts import MOMENT_S, Doubt
 from etcd_fleet.operator.reach import without_other_holds
 from etcd_fleet.protocol.entries import Entries, in_subtree, keys_with_other_values
-from etcd_fleet.protocol.records import MOST_NAMES
+from etcd_fleet.protocol.records import first_of
 from etcd_fleet.protocol.reports import HostReports, ResourceReport, has_applied, is_of_v2, roots_read
 from etcd_fleet.state.values import read_subtrees
 
@@ -29,9 +29,7 @@ def doubt_about_stopped(hosts: Collection[str]) -> Doubt:
     It has a short grace period, in case the agents are just restarting.
     """
     names = sorted(hosts)
-    listed = ", ".join(names[:MOST_NAMES]) + f" and {len(names) - MOST_NAMES} more" * (
-        len(names) > MOST_NAMES
-    )
+    listed = first_of(names)
     return Doubt(
         f"these hosts lack the change, and have no running agent: {listed}. Start it there; or, for a host "
         f"that is gone for good, run `etcd-pyctl fleet --forget {names[0]}`; or add --allow-stopped",

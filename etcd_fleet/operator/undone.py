@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from itertools import chain
 from shlex import quote
 from typing import TYPE_CHECKING
 
@@ -82,13 +81,11 @@ def stopped_puts(
 
     Each comes with the name of that group.
     """
-    from etcd_fleet.state.group import Group  # Slow to import, and seldom needed.
+    from etcd_fleet.operator.queries import read_folders  # Slow to import, and seldom needed.
 
     with suppress(EtcdError):
         for paths in _groups(client, prefix, user):
-            folders = map(paths.folder, ("keys", "log", "history", "state"))
-            group = Group(paths, chain(*(client.get_prefix(folder).kvs for folder in folders)))
-            for state in group.resources.values():
+            for state in read_folders(client, paths, "keys", "log", "history", "state").resources.values():
                 yield from ((key, paths.group) for key, at in _corrected_puts(state) if puts.get(key) == at)
 
 
@@ -262,10 +259,9 @@ def _stopped_rollouts(client: Client, paths: Paths) -> list[Progress]:
     folders = (paths.folder("undo"), paths.folder("failed"))
     if not any(client.get_prefix(folder, count_only=True).count for folder in folders):
         return []
-    from etcd_fleet.state.group import Group  # Slow to import, and seldom needed.
+    from etcd_fleet.operator.queries import read_folders  # Slow to import, and seldom needed.
 
-    found = [client.get_prefix(paths.folder(kind)).kvs for kind in ("keys", "log", "state")]
-    group = Group(paths, chain(*found))
+    group = read_folders(client, paths, "keys", "log", "state")
     rollouts = (state.progress for state in group.resources.values())
 
     def has_failure(rollout: Progress) -> bool:  # ``failed`` also has hosts that refuse, or hold it by hand.

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, S
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from etcd_fleet.protocol.entries import Entries, keys_with_other_values
+from etcd_fleet.protocol.entries import Entries, keys_with_other_values, with_keys_from
 from etcd_fleet.protocol.holds import Holds, Patterns, independent, keys_of, linked, without_keys
 from etcd_fleet.protocol.parts import SINGLE_PART, keys_by_part, writes_of
 from etcd_fleet.protocol.records import TEMPLATES, Change, HeldPart
@@ -129,6 +129,23 @@ def holds_after(before: Holds, holds: Holds, written: Collection[str], patterns:
         return not part.is_stopped and (is_rewritten or (is_awaited and not part.is_urgent))
 
     return tuple(part for part in holds if not is_due(part))
+
+
+def wanted_with_write(
+    store: Entries, stable: Entries, whole_holds: Holds, written: Collection[str], patterns: Patterns
+) -> Entries:
+    """Return the keys that a host would try after a write, for a preview. ``store`` has the write already.
+
+    The holds are as reports have them, so the suspected keys of each are those in the part that it names.
+    """
+    writes = [change for part in whole_holds for change in part.changes]
+    before: Holds = ()
+    for part in whole_holds:
+        suspected = keys_by_part(part.keys, patterns).get(part.name) if part.is_stopped else None
+        before += without_keys([part], set(part.keys).difference(suspected or part.keys))
+    holds = holds_after(before, without_keys(before, written), written, patterns)
+    left_out = Log((*writes, Change(keys=tuple(written))), holds).left_out
+    return dict(sorted(with_keys_from(store, stable, left_out).items())) if left_out else store
 
 
 def writes_to(changed: Set[str], keys: Keys) -> list[Change]:

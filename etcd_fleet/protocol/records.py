@@ -6,7 +6,7 @@ needs a default that is right for the records without it. Times are seconds sinc
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from etcd_fleet.protocol.codec import SparseRecord, load, stored_as
@@ -33,6 +33,12 @@ TEMPLATES = "the templates"
 
 KeyAt = tuple[str, int]
 """A key, and a revision of the store."""
+
+
+def first_of(names: Sequence[str], most: int = MOST_NAMES, separator: str = ", ") -> str:
+    """Return the first names, and the number of the others."""
+    more = f" and {len(names) - most} more" if len(names) > most else ""
+    return separator.join(names[:most]) + more
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,10 +162,8 @@ class HeldPart:
     @property
     def writes_text(self) -> str:
         """The first keys and their authors, for people."""
-        keys = self.keys
-        more = f" and {len(keys) - MOST_NAMES} more" if len(keys) > MOST_NAMES else ""
         by = f" by {', '.join(self.authors)}" if self.authors else ""
-        return f"{', '.join(keys[:MOST_NAMES])}{more}{by}"
+        return first_of(self.keys) + by
 
     def __str__(self) -> str:
         verb = "are" if self.name.endswith(" keys") else "is"

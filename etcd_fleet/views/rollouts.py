@@ -18,7 +18,7 @@ from etcd_fleet.protocol.advice import advice_for
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart
+from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart, first_of
 from etcd_fleet.protocol.reports import held_in
 from etcd_fleet.views.hosts import age, fleet_document, summary, table
 
@@ -78,7 +78,7 @@ def _state_line(view: GroupView) -> str | Styled:
     """Return the line that says whether the group runs; for a halt, with its age and the host's error."""
     trouble, halt = view.trouble, view.group.halt
     if trouble is None and (hosts := sorted(set(chain(*view.rolled_back.values())))):
-        return "state    " + styled("ROLLED BACK", fg="red") + f" on {_first_of(hosts)}"
+        return "state    " + styled("ROLLED BACK", fg="red") + f" on {first_of(hosts)}"
     if trouble is None:
         return "state    " + styled("running", fg="green")
     text = trouble.text
@@ -104,12 +104,12 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
         yield from map(change_line, rollout.changes)
     yield from (f"{title:<8} {', '.join(names)}" for title, names in _lists_of(rollout).items() if any(names))
     for version, hosts in hosts_by_version(view.group, rollout.resource).items():
-        yield f"version  {version}: {_first_of(hosts)}"
+        yield f"version  {version}: {first_of(hosts)}"
     if rollout.next:
         yield f"next     {rollout.next}"
     elif hosts := view.rolled_back.get(rollout.resource, []):
         retry = shlex.join(["etcd-py-agent", "apply", "--force", rollout.resource])
-        yield f"next     when the cause is fixed, on {_first_of(hosts)}: {retry}"
+        yield f"next     when the cause is fixed, on {first_of(hosts)}: {retry}"
 
 
 def _problems_of_hosts(rollout: Progress, view: GroupView) -> Iterator[Problem]:
@@ -135,12 +135,6 @@ def _lists_of(rollout: Progress) -> dict[str, Sequence[str]]:
         "waits for": rollout.waiting,
         "failed": rollout.failed,
     }
-
-
-def _first_of(names: Sequence[str], most: int = MOST_NAMES, separator: str = ", ") -> str:
-    """Return the first names, and the number of the others."""
-    more = f" and {len(names) - most} more" if len(names) > most else ""
-    return separator.join(names[:most]) + more
 
 
 def change_line(change: Change) -> str:
@@ -204,8 +198,8 @@ def _history_row(rollout: Progress) -> list[str]:
         _local_time(rollout.ended),
         rollout.result or rollout.state,
         f"{rollout.done}/{rollout.hosts}",
-        _first_of(revisions, MOST_CHANGES, ","),
-        _first_of(_changed_inputs(rollout), MOST_CHANGES),
+        first_of(revisions, MOST_CHANGES, ","),
+        first_of(_changed_inputs(rollout), MOST_CHANGES),
         ", ".join(_authors(rollout)),
         "; ".join(
             _notes(rollout) + [f"sent to all hosts at once by {rollout.rushed_by}"] * bool(rollout.rushed_by)

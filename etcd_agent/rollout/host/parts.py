@@ -18,7 +18,7 @@ from etcd_agent.rollout.host.steps import StepRunner
 from etcd_fleet.protocol import bundles
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import Entries
-from etcd_fleet.protocol.holds import Holds, keys_of, wanted_with_write, without_keys
+from etcd_fleet.protocol.holds import Holds, keys_of, without_keys
 from etcd_fleet.protocol.records import MOST_NAMES, Change, Guidance, HostStatus
 from etcd_fleet.protocol.subtrees import within
 
@@ -192,4 +192,6 @@ class HostParts:
         if versions.stable is None:
             return entries
         holds = (*versions.log.whole_holds, *versions.files.held)
-        return wanted_with_write(entries, versions.stable.entries, holds, written, versions.newest.patterns)
+        return bundles.wanted_with_write(
+            entries, versions.stable.entries, holds, written, versions.newest.patterns
+        )

@@ -16,8 +16,10 @@ from etcd_agent.model.results import APPLIED, PassOutcome, State
 from etcd_agent.model.settings import Retry, Template
 from etcd_ctl.cluster import examination, findings
 from etcd_ctl.cluster.observed import Cluster
+from etcd_fleet.protocol.bundles import wanted_with_write
+from etcd_fleet.protocol.entries import Entry
 from etcd_fleet.protocol.parts import OTHER_KEYS, part_of
-from etcd_fleet.protocol.records import Change, HeldPart
+from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 from etcd_fleet.protocol.reports import HostReports, held_in, held_of
 from etcd_fleet.views.hosts import held_lines, rows
 from tests.plugin_support import plugin_module, resource_of
@@ -110,3 +112,22 @@ def test_each_command_names_a_held_part_once(scheduler, tmp_path):
 @pytest.mark.parametrize("held", [1, "a", [1], [{"keys": 1, "name": [], "authors": [{}]}]])
 def test_a_damaged_report_has_no_held_keys(held):
     assert not any(part.keys for part in held_of({"held": held}) if str(part))
+
+
+@pytest.mark.parametrize(
+    ("state", "written", "left_out"),
+    [
+        (State.ROLLED_BACK, "/a/2", {"/a/1", "/b/1"}),
+        (State.ROLLED_BACK, "/b/1", {"/a/1", "/b/1"}),
+        (State.ROLLED_BACK, "/a/1", set()),
+        (State.FAILED, "/c/1", {"/a/1", "/b/1"}),
+        (State.FAILED, "/a/2", set()),
+        (State.FAILED, "/b/2", set()),
+    ],
+)
+def test_a_preview_leaves_out_the_transaction_that_stays_held_after_a_write(state, written, left_out):
+    keys = ("/a/1", "/b/1", written)
+    stored, stable = (dict.fromkeys(keys, Entry(b"", revision)) for revision in (7, 1))
+    held = HeldPart("a", state, changes=(Change(7, keys[:2]),))
+    wanted = wanted_with_write(stored, stable, (held,), [written], (PartPattern("/*", "*"),))
+    assert {key for key in keys if wanted[key] == stable[key]} == left_out
