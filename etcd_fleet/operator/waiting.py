@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from dataclasses import replace
 
 from etcd_client import Client
-from etcd_fleet.operator.compacted import substitutes
 from etcd_fleet.operator.doubts import Doubt, doubt_about_twin, find_doubts
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.queries import read_group, read_hosts
@@ -76,8 +74,7 @@ class GroupObserver:
         group = read_group(self._client, self._paths, self._resource)
         self._stored.read(group)
         self._hosts = read_hosts(self._client, self._report_prefix)
-        view = view_of(group, self._hosts, time.time(), self._stored)
-        return replace(view, substitutes=substitutes(self._client, group))
+        return view_of(group, self._hosts, time.time(), self._stored)
 
     def is_rollout_coming(self, group: Group) -> bool:
         """Whether the stored keys are neither last good nor in a rollout yet."""
