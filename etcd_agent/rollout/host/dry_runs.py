@@ -68,24 +68,20 @@ class PartTester:
             search.hold(
                 replace(part, state=State.FAILED, cause=cause) for part in bundles.separable(new, keys)
             )
-        is_probed = isinstance(error, ProbeError)
         may_lock_account = isinstance(error, ProbeError) and error.is_rejected
-        suspects = () if wanted.resource.parts or may_lock_account else self._refused_write(new, is_probed)
         waits_for = error.targets if isinstance(error, ProbeError) else ()
-        return tuple(replace(part, waits_for=waits_for, suspects=suspects) for part in search.log.holds)
+        may_search = len(new) <= _MOST_WRITES and not may_lock_account
+        return tuple(
+            replace(
+                part, waits_for=waits_for, suspects=_at_fault(search.log, part, dry_run) if may_search else ()
+            )
+            for part in search.log.holds
+        )
 
     def _without_held(self, new: Sequence[Write], log: Log, *, probes: bool) -> AgentError | None:
         """Test the candidate without those of the ``new`` writes that the log holds."""
         free, carried = log.free, self._versions.log.carried
         return self._test([write for write in carried if write not in new or write in free], probes=probes)
-
-    def _refused_write(self, new: Sequence[Write], probes: bool) -> tuple[int, ...]:
-        """Return the revision of the newest write without which the candidate passes, for exact advice."""
-        for write in reversed(new) if 1 < len(new) <= _MOST_WRITES else ():
-            log = Log(tuple(new)).holding([HeldPart(changes=(write,))])
-            if self._without_held(new, log, probes=probes) is None:
-                return (write.revision,)
-        return ()
 
     def test_held(self, names: Collection[str]) -> None:
         """Test the waiting writes of these parts that are due, and release each part that passes.
@@ -133,3 +129,13 @@ class PartTester:
             ApplyStep(resource, snapshot, ApplyKind.CHANGE, version=version, is_dry_run=True)
         )
         return result if isinstance(result, AgentError) else None
+
+
+def _at_fault(log: Log, part: HeldPart, dry_run: Callable[[Log], AgentError | None]) -> tuple[int, ...]:
+    """Return the revision of the newest write without which the rest of a held part passes."""
+    rest = log.releasing([each for each in log.holds if not set(each.keys).isdisjoint(part.keys)])
+    for write in reversed(part.changes):
+        without = rest.holding([HeldPart(changes=(write,))])
+        if not without.left_out.issuperset(part.keys) and dry_run(without) is None:
+            return (write.revision,)
+    return ()
