@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 from urllib.parse import unquote
 
@@ -48,12 +48,6 @@ class GroupView:
     """The hosts that have reports of the group's resources, but no running agent."""
     program: str = "etcd-py-agent"
     """The program that advice names."""
-    substitutes: Mapping[str, str] = field(default_factory=dict)
-    """What to advise in place of a command that this user cannot run."""
-
-    def usable(self, advice: str) -> str:
-        """Return the advice, or its substitute."""
-        return self.substitutes.get(advice, advice)
 
     @property
     def state(self) -> RolloutPhase:
@@ -259,7 +253,7 @@ def _describe_version(state: ResourceState, member: str) -> str:
         return f"rolled back, without {', '.join(status.left_out)}"
     if not runs_stable_bundle(state, member):
         has_deployed = any(status.template in write.templates for write in writes_run_by(state, member))
-        names = status.templates[:1] if has_deployed else status.templates[-1:]
+        names = status.templates[:1] if has_deployed else status.templates[:2][-1:]
         return ", templates ".join([f"revision {revision_run_by(state, member)}", *map(text_hash, names)])
     pending = {text_hash(name) for write in state.log.pending for name in write.templates}
     if len(status.templates) == 1 and text_hash(status.template) in pending:

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from itertools import chain
 from shlex import quote
 from typing import TYPE_CHECKING
 
@@ -23,8 +22,10 @@ from etcd_fleet.protocol.paths import Paths
 
 if TYPE_CHECKING:
     from etcd_fleet.operator.problems import Problem
+    from etcd_fleet.protocol.group_log import Write
     from etcd_fleet.protocol.progress import Progress
     from etcd_fleet.protocol.records import HeldPart, PartPattern
+    from etcd_fleet.state.group import ResourceState
 
 _MOST_REPORTS = 1000
 """Each put reads the reports, so a large fleet gives only a sample."""
@@ -71,6 +72,34 @@ def value_warnings(
                         f"Warning: the same value {fate} in group {paths.group}, as {key}; "
                         f"see `rollout {command} {quote(paths.group)}`"
                     )
+
+
+def stopped_puts(
+    client: Client, prefix: str, user: str | None, puts: Mapping[str, int]
+) -> Iterator[tuple[str, str]]:
+    """Yield the keys whose puts of these revisions a group had stopped when they were overwritten.
+
+    Each comes with the name of that group.
+    """
+    from etcd_fleet.operator.queries import read_folders  # Slow to import, and seldom needed.
+
+    with suppress(EtcdError):
+        for paths in _groups(client, prefix, user):
+            for state in read_folders(client, paths, "keys", "log", "history", "state").resources.values():
+                yield from ((key, paths.group) for key, at in _corrected_puts(state) if puts.get(key) == at)
+
+
+def _corrected_puts(state: ResourceState) -> Iterator[tuple[str, int]]:
+    """Yield key and revision of each put that has failed or was undone, and was then overwritten."""
+    rollouts = (each for each in state.rollouts() if each.has_failed or each.is_undone)
+    failed = {change.revision for each in rollouts for change in each.changes}
+    previous: dict[str, Write] = {}
+    for write in state.log.writes:
+        for key in write.keys:
+            # A write that became stable before its successor has been the last good value after all.
+            if (old := previous.get(key)) and old.revision in failed and old.stable == write.stable:
+                yield key, old.values[key]
+            previous[key] = write
 
 
 def _failed_values(
@@ -230,10 +259,9 @@ def _stopped_rollouts(client: Client, paths: Paths) -> list[Progress]:
     folders = (paths.folder("undo"), paths.folder("failed"))
     if not any(client.get_prefix(folder, count_only=True).count for folder in folders):
         return []
-    from etcd_fleet.state.group import Group  # Slow to import, and seldom needed.
+    from etcd_fleet.operator.queries import read_folders  # Slow to import, and seldom needed.
 
-    found = [client.get_prefix(paths.folder(kind)).kvs for kind in ("keys", "log", "state")]
-    group = Group(paths, chain(*found))
+    group = read_folders(client, paths, "keys", "log", "state")
     rollouts = (state.progress for state in group.resources.values())
 
     def has_failure(rollout: Progress) -> bool:  # ``failed`` also has hosts that refuse, or hold it by hand.

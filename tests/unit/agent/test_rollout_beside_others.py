@@ -1,14 +1,17 @@
 """A rollout beside a program's leases, a broken new host, and a compaction."""
 
+import itertools
 from types import SimpleNamespace
 
 import pytest
 
 from etcd_agent.model.settings import Report
-from etcd_fleet.operator.compacted import substitutes
+from etcd_fleet.operator.held import advice_about
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.operator.waiting import GroupObserver
+from etcd_fleet.protocol.records import Change, HeldPart
+from etcd_fleet.state.group import Group
 from tests.properties.fleet_host import PATHS
 from tests.unit.agent.test_rollout_rules import group, having
 from tests.waiting import WAIT_S
@@ -41,16 +44,6 @@ def test_a_new_host_that_has_never_worked_keeps_no_change_from_the_others(hosts,
     world.hosts[-1].wake("app")  # as the scheduler does after a failed pass
     world.run(100)
     assert len(having(world, "third")) == hosts + 1
-
-
-def test_after_a_compaction_the_advice_names_only_the_key_at_fault():
-    world = group(hosts=3, canaries=1)
-    for key, kind in (("/app/a", "invalid"), ("/app/b", "good")):
-        world.put(key, kind)
-        world.run(20)
-    world.compact()
-    (advice,) = substitutes(world.client, read_group(world.client, PATHS)).values()
-    assert "/app/a" in advice and "/app/b" not in advice
 
 
 def test_the_failing_check_of_a_new_host_is_no_reason_for_an_undo():
@@ -93,3 +86,32 @@ def test_an_undo_after_a_burst_of_writes_takes_back_only_the_later_change(pause_
     world.put("/app/a", "mistake")
     world.run(4)
     assert plan_undo(read_group(world.client, PATHS)) == {"app": burst.number}
+
+
+def test_no_advice_reverts_a_correction_to_the_wrong_value_before_it():
+    first, correction, other = Change(5, ("/app/a",)), Change(7, ("/app/a",)), Change(6, ("/app/b",))
+    records = Group(PATHS, ())
+    for suspects, changes, advice in (
+        ((7,), (first, other, correction), "write a value that works to /app/a"),
+        ((5, 7), (first, other, correction), "write a value that works to /app/a"),
+        ((6,), (first, other, correction), "etcd-pyctl revert --change 6 "),
+    ):
+        part = HeldPart("a", changes=changes, suspects=suspects, rollout=2)
+        assert advice_about(records, "app", part).startswith(advice)
+
+
+def test_a_command_waits_until_a_correction_has_replaced_the_halted_rollout():
+    world = group(hosts=3, canaries=1, max_failures=0)
+    world.put("/app/a", "bad")
+    world.run(20)
+    halted = world.operator.rollout()
+    for host in world.hosts:
+        host.passes["app"] = itertools.repeat(None)  # A pass that does not end keeps the next from coming.
+    revision = world.client.put("/app/a", "corrected").revision
+    next(host.coordinator for host in world.hosts if host.coordinator).noticed.add("app")
+    world.run(3)
+    observer = GroupObserver(world.client, PATHS, Report().prefix)
+    records = observer.look().group
+    assert records.resources["app"].progress.number == halted.number
+    assert records.resources["app"].log.carried[-1].revision == revision
+    assert observer.is_rollout_coming(records)

@@ -56,8 +56,6 @@ class DecisionContext:
     """The requests to retry stopped writes: a key of each, with the revision of the request."""
     rested_s: float
     """For how long the coordinator has logged no write."""
-    is_migrating: bool = False
-    """The stored log lacks what an earlier release has decided, so no rule may go by it."""
 
 
 class Decision:
@@ -168,10 +166,6 @@ class Decision:
             self.log = replace(self.log, **changed)
             if "writes" in changed or is_withdrawal or "candidate" in changed:
                 self.observed = ObservedState(self.group, self.resource, self.log)
-
-    def put_bases(self, bases: Mapping[str, Base]) -> None:
-        """Replace the bases of these roots."""
-        self.bases |= bases
 
     def put_log(self) -> None:
         """Plan to write the bases that have changed, and then the log if anything has."""
