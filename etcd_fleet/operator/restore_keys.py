@@ -48,13 +48,13 @@ def plan_restore(client: Client, group: Group, targets: UndoTargets) -> list[Key
 def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> list[KeyChange]:
     """Return the writes that take back a resource's rollouts after ``to``. Raises KeysNotRestored.
 
-    A key with a later write keeps that value if the write waits for the next rollout, or if several of the
+    A key with a later write keeps that value if no rollout has completed with it, or if several of the
     undone writes are to it, as those of a program. Any other later write is a reason to refuse.
     """
     state = group.resources[resource]
     undone = writes_after(state, resource, to)
     changes, overwritten = way_back(client, group, resource, undone)
-    waiting = {key for write in state.log.free if write not in undone for key in write.keys}
+    waiting = {key for write in state.log.pending if write not in undone for key in write.keys}
     counts = Counter(key for write in undone for key in write.keys)
     if refused := [key for key in overwritten if key not in waiting and counts[key] == 1]:
         names = ", ".join(refused[:MOST_NAMES])
@@ -69,14 +69,21 @@ def writes_after(state: ResourceState, resource: str, to: int) -> list[Write]:
     rollouts = [each for each in rollouts_after(state.rollouts(), resource, to) if each.is_open_or_completed]
     stopped = [change for part in state.log.holds if part.rollout > to for change in part.changes]
     listed = [change for each in rollouts for change in each.changes] + stopped
-    last = {key: write.revision for write in logged(state, listed) for key in write.keys}
     is_cut = any(each.is_cut for each in rollouts)
-    return [
-        write
-        for write in state.log.writes
-        if (write.rollout > to or not write.stable)
-        and ((is_cut and write.bundle) or any(write.revision <= last.get(key, 0) for key in write.keys))
-    ]
+    writes = [write for write in state.log.writes if write.rollout > to or not write.stable]
+    own = _with_same_keys(logged(state, listed), writes)
+    return [write for write in writes if (is_cut and write.bundle) or write in own]
+
+
+def _with_same_keys(listed: Sequence[Write], others: Sequence[Write]) -> list[Write]:
+    """Return those of ``others`` that are listed or that a listed one has overwritten, and their expiries."""
+    last = {key: write for write in listed for key in write.keys}
+
+    def belongs(write: Write, key: str) -> bool:
+        is_expiry = key in last[key].leased and not write.values[key] and not write.stable
+        return write.revision <= last[key].revision or is_expiry
+
+    return [write for write in others if any(belongs(write, key) for key in write.keys if key in last)]
 
 
 def logged(state: ResourceState, changes: Iterable[Change]) -> list[Write]:
@@ -100,7 +107,12 @@ def plan_earlier_restore(client: Client, group: Group, rollout: Progress) -> lis
     revisions, changes = {change.revision for change in rollout.changes}, dict[bytes, KeyChange]()
     for each in undoable_rollouts(group):
         shared = (change for change in each.changes if change.revision in revisions)
-        writes = logged(group.resources[each.resource], shared)
+        state = group.resources[each.resource]
+        # The value before a correction is the stopped one, which has become stable together with it.
+        together = [write for write in state.log.writes if write.rollout == each.number]
+        listed = logged(state, shared)
+        own = {*listed, *_with_same_keys(listed, together)}
+        writes = [write for write in state.log.writes if write in own]
         planned, overwritten = way_back(client, group, each.resource, writes, keeps_trigger=True)
         if overwritten:
             raise KeysNotRestored(

@@ -7,7 +7,7 @@ no staged change or only one revision. The caller supplies the function that rea
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
 from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, is_leased, revisions_of
@@ -51,11 +51,16 @@ def with_urgent_changes(
     if not patterns or not _Interval(old, seen, new, is_urgent_change).urgent_changes:
         return entries
     for interval in _intervals(old, seen, new, is_urgent_change, read):
-        for key in _independent_changes(interval, entries):
+        for key in _independent_changes(interval, entries, read):
             entries.pop(key, None)
             if key in interval.end.entries:
                 entries[key] = interval.end.entries[key]
     return entries
+
+
+def is_expiry(keys: Collection[str], before: Entries, after: Entries) -> bool:
+    """Whether a revision, which has changed ``keys``, has only deleted keys with a lease."""
+    return all(key not in after and key in before and before[key].leased for key in keys)
 
 
 class _Interval:
@@ -116,12 +121,14 @@ def _intervals(
             ends.append(KeysAt(cut, entries))
 
 
-def _independent_changes(interval: _Interval, earlier: Entries) -> list[str]:
+def _independent_changes(interval: _Interval, earlier: Entries, read: ReadHistory) -> list[str]:
     """Return the urgent keys that have changed in the interval, and not together with a staged key."""
     if not interval.staged_changes:
         return interval.urgent_changes
     if interval.end.revision <= interval.start + 1:
-        return []  # It is one transaction.
+        keys, end = [*interval.staged_changes, *interval.urgent_changes], interval.end
+        before = read(interval.start) if end.entries.keys().isdisjoint(keys) else None
+        return interval.urgent_changes if is_expiry(keys, before or {}, end.entries) else []
     # The history is compacted. Only a lease or a later revision still shows that a key has changed by itself.
     last_staged = interval.last_possible_staged_change()
     staged_puts = {interval.at_end.get(key) for key in interval.staged_changes}

@@ -23,6 +23,7 @@ from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.records import HostStatus
 from etcd_fleet.protocol.subtrees import by_root, is_urgent, subtree_of, within
 from etcd_fleet.state.authors import find_writes
+from etcd_fleet.state.urgent import is_expiry
 from etcd_fleet.state.values import ValueStore, read_subtrees
 
 logger = logging.getLogger(__name__)
@@ -179,6 +180,8 @@ class KeyReader:
         """Log one transaction, which has changed ``keys``. ``before`` is empty if the history lacks it."""
         known, trigger = self._known, self._readers.trigger
         staged = [key for key in keys if self._readers.stages(key, after.get(key), known)]
+        if is_expiry(keys, before, after):
+            keys = staged  # It is no transaction of an author, so its urgent keys wait for nothing.
         puts = {key: after[key].mod_revision for key in staged if key in after}
         new = self._values.find(puts, (), at=[revision])
         same = self._unchanged({key: each for key, each in new.items() if key != trigger}, known)

@@ -135,6 +135,45 @@ def test_the_status_says_why_hosts_have_rolled_a_leased_write_back(shop):
     assert shop.ctl("rollout status web").count("exit status 1; the last good value stays in use") == 1
 
 
+def follow_the_advice(shop):
+    advice = re.search(r"(?m)^next +etcd-pyctl (.*)", shop.ctl("rollout status web"))[1]
+    for words in (advice, "rollout status web --wait"):
+        done = run_ctl(shop.url, *words.split())
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(("write", "result"), [("value mended", "mended"), ("more 2", "first2")])
+def test_the_advice_works_after_a_write_to_one_key_of_a_stopped_transaction(shop, tmp_path, write, result):
+    shop.ctl("group set web --on-failure undo")
+    with Client(shop.url) as client:
+        client.txn(success=[ops.put("/shop/value", "bad"), ops.put("/shop/more", "1")])
+    shop.await_status("all hosts are in the last good state")
+    assert "a write is held" in shop.ctl(f"put /shop/{write} --wait")
+    follow_the_advice(shop)
+    assert (tmp_path / "app.conf").read_text() == result
+
+
+def test_a_lease_ends_for_its_urgent_key_although_its_other_write_is_stopped(shop, tmp_path):
+    shop.ctl("group set web --on-failure undo")
+    with Client(shop.url) as client, client.lease(600) as lease:
+        client.put("/shop/more", "1", lease=lease.lease_id)
+        wait_until(lambda: (tmp_path / "app.conf").read_text() == "first1", "the urgent key")
+        client.put("/shop/value", "bad", lease=lease.lease_id)
+        shop.await_status("all hosts are in the last good state")
+        assert (tmp_path / "app.conf").read_text() == "first1"
+    wait_until(lambda: (tmp_path / "app.conf").read_text() == "first", "the expiry")
+    follow_the_advice(shop)
+    assert shop.ctl("get --prefix /shop/ --print-value-only").split() == ["first"]
+
+
+def test_the_undo_of_an_earlier_correction_returns_to_the_last_good_value(shop, tmp_path):
+    for write in ("value bad", "value mended", "more 1"):
+        shop.ctl(f"put /shop/{write} --wait")
+    assert "1 key put back" in shop.ctl("rollout undo web --resource app --rollout 3 --keys")
+    assert run_ctl(shop.url, "rollout", "status", "web", "--wait").returncode == 0
+    assert (tmp_path / "app.conf").read_text() == "first1"
+
+
 def test_no_resume_sends_out_an_undone_value(shop, tmp_path):
     shop.ctl("put /shop/value second --wait")
     assert "is being undone" in shop.ctl("rollout undo web --no-keys"), "no other change could be meant"
