@@ -6,14 +6,13 @@ Functions with a client raise EtcdError.
 from __future__ import annotations
 
 import shlex
-from collections import Counter
 
 from etcd_client import Client, ops
 from etcd_client.changeset import KeyChange
 from etcd_fleet.operator.errors import needing
 from etcd_fleet.operator.restore_keys import logged, way_back
 from etcd_fleet.operator.status import rollout_behind_halt
-from etcd_fleet.protocol.advice import DEPLOY_TEMPLATES, retry_alone, revert, write_anew
+from etcd_fleet.protocol.advice import DEPLOY_TEMPLATES, retry_alone, revert, revert_key, write_anew
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import Force, HeldPart, RolloutRequest
@@ -65,11 +64,13 @@ def advice_about(group: Group, resource: str, part: HeldPart) -> str:
     others = [each for each in held_by(group, resource, part.rollout) if each.changes != part.changes]
     if has_other_changes or (others and all(revisions)):
         at_fault = part.suspects or revisions
-        writes = Counter(key for change in part.changes for key in change.keys)
         keys = sorted({key for change in part.changes if change.revision in at_fault for key in change.keys})
-        if any(writes[key] > 1 for key in keys):
-            return write_anew(keys, "a revert would bring back an earlier write that is held too")
-        return revert(at_fault)
+        own = [change for change in part.changes if not set(change.keys).isdisjoint(keys)]
+        if sum(len(change.keys) for change in own) == len(keys):  # No write has replaced another.
+            return revert(at_fault)
+        if all(list(change.keys) == keys[:1] for change in own):
+            return revert_key(keys[0], min(change.revision for change in own))
+        return write_anew(keys, "a revert would bring back an earlier write that is held too")
     return f"etcd-py-agent {command_for('undo', group.paths.group, resource, part.rollout)} --keys"
 
 

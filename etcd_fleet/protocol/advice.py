@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from etcd_fleet.protocol.records import MOST_NAMES, HeldPart
 
 DEPLOY_TEMPLATES = "deploy the old or corrected templates"
-_REVERT = "etcd-pyctl revert --change"
+_REVERT = "etcd-pyctl revert"
 
 
 def write_anew(keys: Sequence[str], reason: str = "the old value fails too") -> str:
@@ -18,7 +18,12 @@ def write_anew(keys: Sequence[str], reason: str = "the old value fails too") -> 
 
 def revert(revisions: Sequence[int]) -> str:
     """Return the commands that take these changes back, the newest first. Later puts stay."""
-    return " && ".join(f"{_REVERT} {each} --skip-changed --yes" for each in reversed(revisions))
+    return " && ".join(f"{_REVERT} --change {each} --skip-changed --yes" for each in reversed(revisions))
+
+
+def revert_key(key: str, first: int) -> str:
+    """Return the command that takes back all writes to a key from a revision on, in one step."""
+    return f"{_REVERT} --to {first - 1} --exact --yes {shlex.quote(key)}"
 
 
 def retry_alone(part: HeldPart) -> str:

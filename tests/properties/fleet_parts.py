@@ -157,7 +157,10 @@ class Parts(Programs):
     def follow(self, advice):
         for words in map(shlex.split, advice.split(" && ")):
             group = self.operator.look()[0]
-            if words[1] == "revert":
+            if words[1:3] == ["revert", "--to"]:
+                puts = (each.kv for each in self.store.history if each.kv.mod_revision <= int(words[3]))
+                values = {words[-1]: {kv.key.decode(): kv.value for kv in puts}.get(words[-1])}
+            elif words[1] == "revert":
                 keys = [event.kv.key for event in self.store.log[int(words[3])].events]
                 earlier = {
                     each.kv.key: each.kv.value

@@ -92,8 +92,9 @@ def test_no_advice_reverts_a_correction_to_the_wrong_value_before_it():
     first, correction, other = Change(5, ("/app/a",)), Change(7, ("/app/a",)), Change(6, ("/app/b",))
     records = Group(PATHS, ())
     for suspects, changes, advice in (
-        ((7,), (first, other, correction), "write a value that works to /app/a"),
-        ((5, 7), (first, other, correction), "write a value that works to /app/a"),
+        ((7,), (first, other, correction), "etcd-pyctl revert --to 4 --exact --yes /app/a"),
+        ((7,), (Change(5, ("/app/a", "/app/c")), correction), "write a value that works to /app/a"),
+        ((5, 7), (first, other, correction), "etcd-pyctl revert --to 4 --exact --yes /app/a"),
         ((6,), (first, other, correction), "etcd-pyctl revert --change 6 "),
     ):
         part = HeldPart("a", changes=changes, suspects=suspects, rollout=2)
