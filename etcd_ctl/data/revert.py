@@ -19,7 +19,7 @@ from etcd_client.types import Event, EventKind, KeyValue
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
-from etcd_common.overrides import OF_VALUES, override_options
+from etcd_common.overrides import OF_VALUES, Override, override_options
 from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
@@ -77,7 +77,7 @@ def revert(
     in one transaction. Changes that do not fit into one are refused, unless you give --in-parts.
 
     With --change it may delete any number of keys, and restores every value that the hosts can still open.
-    It restores a value that a group has stopped only with --retry.
+    A value that a group has stopped comes back only with --retry, also with --to.
 
     \b
     Examples:
@@ -120,8 +120,7 @@ def revert(
             delivery.after(client, (KeyChange(key, wanted.get(key)) for key in undone))
             return
         delivery.guard(client, changes, lambda: selection.permanent_keys(client))
-        if change:
-            delivery.refuse_stopped(client, filter(None, (undone[each.key].prev_kv for each in changes)))
+        delivery.refuse_stopped(client, filter(None, (undone[each.key].prev_kv for each in changes)))
         if not in_parts and not propose:
             require_one_transaction(client, changes, FEWER_OR_IN_PARTS)
         show_plan(changes)

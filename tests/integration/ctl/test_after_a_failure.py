@@ -174,6 +174,17 @@ def test_the_undo_of_an_earlier_correction_returns_to_the_last_good_value(shop, 
     assert (tmp_path / "app.conf").read_text() == "first1"
 
 
+def test_a_revert_to_the_time_of_a_stopped_value_is_refused(shop):
+    shop.ctl("put /shop/value bad --wait")
+    with Client(shop.url) as client:
+        revision = client.get_prefix("/shop/").kvs[0].mod_revision
+    shop.ctl("put /shop/value mended --wait")
+    refused = run_ctl(shop.url, "revert", "/shop/", "--to", str(revision), "--yes")
+    assert refused.returncode == 7 and "--retry" in refused.stderr
+    assert run_ctl(shop.url, "revert", "/shop/", "--to", str(revision - 1), "--yes").returncode == 0
+    assert shop.ctl("get /shop/value --print-value-only") == "first\n"
+
+
 def test_no_resume_sends_out_an_undone_value(shop, tmp_path):
     shop.ctl("put /shop/value second --wait")
     assert "is being undone" in shop.ctl("rollout undo web --no-keys"), "no other change could be meant"
