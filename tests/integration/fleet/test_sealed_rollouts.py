@@ -241,3 +241,18 @@ def test_a_line_is_not_sealed_anew_after_an_emergency_change_of_its_key(site):
     file.write_text(f"value: {stored}\n")
     site.ctl(reseal)
     assert stored not in file.read_text()
+
+
+def test_a_host_without_a_group_answers_the_wait_of_a_reseal(site, tmp_path):
+    """No file changes, so the host has no reason of its own to report before the minute is over."""
+    with AgentFleet(tmp_path, 1, [site.url]) as fleet:
+        settings, resource = tmp_path / "h00/agent.toml", tmp_path / "h00/conf.d/app.toml"
+        settings.write_text(re.sub(r"\[rollout\].*?\n\n", "", settings.read_text(), flags=re.S))
+        resource.write_text(resource.read_text().replace("[[template]]", '[[template]]\nmode = "0600"'))
+        fleet.run("h00", "secret", "add", site.old)
+        site.ctl(f"put {KEY} --seal", OLD)
+        fleet.start("h00")
+        site.shows("fleet", "APPLIED")
+        fleet.run("h00", "secret", "add", site.keygen("new.key", "--replace"))
+        said = site.ctl(f"secret reseal /app/ --private-key {site.old} --yes --wait --timeout 45s")
+        assert "applied: " in said and "web" not in site.ctl("get --prefix /_agents/rollout/ --keys-only")
