@@ -185,7 +185,8 @@ class KeyReader:
         puts = {key: after[key].mod_revision for key in staged if key in after}
         new = self._values.find(puts, (), at=[revision])
         same = self._unchanged({key: each for key, each in new.items() if key != trigger}, known)
-        self.log = writes.with_same_values(self.log, {key: puts[key] for key in same})
+        leased = [key for key in puts if after[key].leased and self._readers.are_leases_urgent]
+        self.log = writes.with_same_values(self.log, {key: puts[key] for key in same}, leased)
         self.log = replace(self.log, revision=max(revision, self.log.revision))
         self._seen |= new
         if same.issuperset(staged):
@@ -202,18 +203,22 @@ class KeyReader:
             values={key: after[key].mod_revision if key in after else 0 for key in changed},
             before={key: earlier[key] for key in changed if key in earlier},
             urgent=tuple(sorted(set(changed).difference(staged))),
-            leased=tuple(key for key in puts if after[key].leased and self._readers.are_leases_urgent),
+            leased=tuple(leased),
         )
         self.log = writes.with_write(self.log, write)
 
     def _unchanged(self, new: Entries, known: Revisions) -> set[str]:
-        """Return the keys whose puts have stored the known values. A missing value never ends a stop."""
+        """Return the keys whose puts have stored the known values.
+
+        A put that adds or removes a lease is a write, but ends no stop. Nor does one whose old value is gone.
+        """
         wanted = {key: known[key] for key in new.keys() & known.keys()}
         old = {key: each for key, each in self._seen.items() if wanted.get(key) == each.mod_revision}
         missing = {key: at for key, at in wanted.items() if key not in old}
         old |= self._values.find(missing, self._roots, at={new[key].mod_revision - 1 for key in missing})
         stopped = keys_of(part for part in self.log.holds if part.is_stopped)
-        same = {key for key in old if (old[key].value, old[key].leased) == (new[key].value, new[key].leased)}
+        same = {key for key in old if old[key].value == new[key].value}
+        same -= {key for key in same - stopped if old[key].leased != new[key].leased}
         return same | (stopped & wanted.keys() - old.keys())
 
 

@@ -185,6 +185,20 @@ def test_a_revert_to_the_time_of_a_stopped_value_is_refused(shop):
     assert shop.ctl("get /shop/value --print-value-only") == "first\n"
 
 
+@pytest.mark.parametrize("is_leased_first", [False, True])
+def test_a_lease_sends_no_stopped_value_out(shop, tmp_path, is_leased_first):
+    shop.ctl("group set web --on-failure undo")
+    with Client(shop.url) as client, client.lease(600) as lease:
+        options = ["", f"--lease {lease.lease_id:x}"]
+        shop.ctl(f"put /shop/value bad --wait {options[is_leased_first]}")
+        (tmp_path / "refused").write_text("nothing")
+        assert "a write is held" in shop.ctl(f"put /shop/value bad --wait {options[not is_leased_first]}")
+        assert (tmp_path / "app.conf").read_text() == "first"
+        assert "applied: " in shop.ctl(f"put /shop/value bad --retry --wait {options[not is_leased_first]}")
+        assert "applied: " in shop.ctl("put /shop/more 1 --wait")
+        assert (tmp_path / "app.conf").read_text() == "bad1"
+
+
 def test_no_resume_sends_out_an_undone_value(shop, tmp_path):
     shop.ctl("put /shop/value second --wait")
     assert "is being undone" in shop.ctl("rollout undo web --no-keys"), "no other change could be meant"

@@ -27,12 +27,14 @@ def with_write(log: GroupLog, write: Write) -> GroupLog:
     )
 
 
-def with_same_values(log: GroupLog, puts: Revisions) -> GroupLog:
-    """Give values the revisions of later puts of the same values. Those are no writes, and end no stop."""
+def with_same_values(log: GroupLog, puts: Revisions, leased: Collection[str]) -> GroupLog:
+    """Give values the revisions and leases of later puts of the same values, which are no writes."""
     writes, remaining = list(log.writes), dict(puts)
     for index in reversed(range(len(writes))):
         if own := {key: remaining.pop(key) for key in writes[index].values.keys() & remaining.keys()}:
-            writes[index] = replace(writes[index], values={**writes[index].values, **own})
+            write = writes[index]
+            leases = (set(write.leased) - own.keys()) | (own.keys() & leased)
+            writes[index] = replace(write, values={**write.values, **own}, leased=tuple(sorted(leases)))
     if remaining:
         writes.append(Write(max(remaining.values()), values=remaining, before=remaining, stable=1))
     return replace(log, writes=tuple(writes))
