@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 from etcd_agent.containers import surroundings
 from etcd_agent.rehearsal.launch import Files
-from etcd_agent.rehearsal.sites import Match, Request
+from etcd_agent.rehearsal.sites import SAMPLE, Match, Request
 from etcd_agent.rehearsal.verdict import Change
 
 _MOST_FILES = 20_000
@@ -35,6 +35,7 @@ def at_risk(
     """
     listing, deadline_s = cache(_files_below), time.monotonic() + _SEARCH_S
     searches = itertools.chain(_withheld(change, listing, files), _missing(change, moved, listing, files))
+    old_samples = cache(change.old.samples)
     found: dict[Request, Request] = {}
     left_out = []
     for sample, requests in searches:
@@ -44,8 +45,20 @@ def at_risk(
         # Files that a rule denies must not use up the few requests.
         likely = sorted(requests, key=lambda it: -sum(s.looks_for_file(it) for s in (change.old, change.new)))
         for request in likely[:_MOST_ASKED]:
-            found.setdefault(request, sample)
+            found.setdefault(request, _nearest(request, [sample, *old_samples()]))
     return found, left_out
+
+
+def _nearest(request: Request, samples: Iterable[Request]) -> Request:
+    """Return the sample that is most like the request, so that its declaration permits the least."""
+
+    def stands_for_it(sample: Request) -> bool:
+        start, _, end = sample.path.partition(SAMPLE)
+        is_alike = request.path.startswith(start) and request.path.endswith(end)
+        return is_alike and sample.front_page == request.front_page
+
+    first, *others = samples
+    return max([first, *filter(stands_for_it, others)], key=lambda sample: len(sample.path))
 
 
 def _withheld(change: Change, listing: _Listing, files: Files) -> Iterator[tuple[Request, Iterable[Request]]]:

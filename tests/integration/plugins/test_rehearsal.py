@@ -436,6 +436,14 @@ def test_a_hidden_file_must_stay_hidden(tmp_path, old, new, is_lost):
     assert not is_lost or not nginx.rehearse("sites/a", old, new, declarations_in(report)).refusal
 
 
+def test_the_declaration_for_one_hidden_directory_opens_no_other(tmp_path):
+    nginx = nginx_with(tmp_path, HIDING)
+    write_tree(tmp_path, dict.fromkeys(("site/.git/config", "site/a.inc", "site/paid/a.pdf"), ""))
+    declared = declarations_in(nginx.rehearse("sites/a", "internal;", ""))
+    assert nginx.rehearse("sites/a", "/.git", "/.gti", declared).refusal
+    assert nginx.rehearse("sites/a", "inc$", "ini$", declared).refusal
+
+
 def test_a_login_is_asked_however_many_paths_the_site_has(tmp_path):
     others = "".join(f"location = /{number} {{ return 200; }}" for number in range(60))
     login = "auth_basic a; auth_basic_user_file TOP/www/about.html;"
