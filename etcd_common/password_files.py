@@ -5,9 +5,14 @@ from __future__ import annotations
 import re
 
 # A hash that names its scheme. One of DES looks like any other word, and so identifies no such file.
-_LOGIN = re.compile(rb"(?m)^[^#:\s][^:\n]*:(?:\$[\w,=]+\$|\{[A-Z0-9]+\})\S")
+_LOGIN = re.compile(rb"(?m)^[^:\s]++:((?:\$[\w,=]++\$|\{[A-Z0-9]++\})\S++)")
 _USER = re.compile(rb"(?m)^([^#:\s][^:\n]*):")
 _OTHER_LINE = re.compile(rb"(?m)^(?!#|\s*$|[^:\s]+:\S)")
+
+
+def hash_spans(content: bytes) -> list[tuple[int, int]]:
+    """Return the start and the end of the hash in each line that has a login, even behind a #."""
+    return [found.span(1) for found in _LOGIN.finditer(content)]
 
 
 def count_removed_users(old: bytes, new: bytes) -> tuple[int, int]:

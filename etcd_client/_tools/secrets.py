@@ -26,6 +26,7 @@ from etcd_client.internal_keys import LAST_GOOD, PROPOSALS, SECRETS
 from etcd_client.types import KeyValue, RangeResult
 
 __all__ = ["MASK", "PREFIX", "Secrets", "key_of", "read_secrets"]
+from etcd_common.password_files import hash_spans
 
 PREFIX = f"{SECRETS}/"
 PUBLIC_KEYS = f"{SECRETS}/.public-keys".encode()
@@ -130,9 +131,10 @@ class Secrets:
 def undeclared_places(value: bytes) -> list[Place]:
     """Return the positions of the secrets in a value that are recognized without a declaration, in order.
 
-    These are private keys, passwords in URLs, and fields that are named like a secret.
+    These are private keys, passwords in URLs and password files, and fields that are named like a secret.
     """
-    return merged((*certain_places(value), *named_places(value)))
+    hashes = (Place(*span) for span in hash_spans(value))
+    return merged((*certain_places(value), *hashes, *named_places(value)))
 
 
 def _matched_depth(parts: Sequence[str], names: Sequence[str]) -> int | None:

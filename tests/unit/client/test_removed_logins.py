@@ -32,3 +32,9 @@ def test_removed_users_are_counted(old: bytes, new: bytes, note: str) -> None:
         text = "\n".join(lines)
         assert "a secret has changed" in text and note in text and ("removes" in text) is bool(note)
         assert not any(word in text for word in ("ann", "bob", "first", "second", "abJn"))
+
+
+def test_the_hashes_of_a_password_file_are_masked_whatever_its_name() -> None:
+    content = ANN + BOB + b"#ivy:{PLAIN}third\nport:{number}\nurl: http://a/$b$c\n"
+    shown = Secrets(masks_undeclared=True).masked(b"/edge/staff.users", content)
+    assert shown == b"ann:***\nbob:***\r\n#ivy:***\nport:{number}\nurl: http://a/$b$c\n"
