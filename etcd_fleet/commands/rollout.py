@@ -173,7 +173,7 @@ def _look(client: Client, caller: Caller, observer: GroupObserver) -> GroupView:
 def _for_caller(client: Client, caller: Caller, view: GroupView) -> GroupView:
     """Return the view with the authors that this user may see, and with advice for this program."""
     rollouts = [
-        replace(with_authors(client, rollout), next=advice_for(caller.program, rollout.next))
+        replace(with_authors(client, rollout), next=advice_for(caller.program, view.usable(rollout.next)))
         for rollout in view.rollouts
     ]
     return replace(view, rollouts=rollouts, program=caller.program)

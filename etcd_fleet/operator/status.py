@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 from urllib.parse import unquote
 
@@ -48,6 +48,12 @@ class GroupView:
     """The hosts that have reports of the group's resources, but no running agent."""
     program: str = "etcd-py-agent"
     """The program that advice names."""
+    substitutes: Mapping[str, str] = field(default_factory=dict)
+    """What to advise in place of a command that this user cannot run."""
+
+    def usable(self, advice: str) -> str:
+        """Return the advice, or its substitute."""
+        return self.substitutes.get(advice, advice)
 
     @property
     def state(self) -> RolloutPhase:

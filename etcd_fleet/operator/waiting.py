@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 
 from etcd_client import Client
+from etcd_fleet.operator.compacted import substitutes
 from etcd_fleet.operator.doubts import Doubt, doubt_about_twin, find_doubts
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.queries import read_group, read_hosts
@@ -74,7 +76,8 @@ class GroupObserver:
         group = read_group(self._client, self._paths, self._resource)
         self._stored.read(group)
         self._hosts = read_hosts(self._client, self._report_prefix)
-        return view_of(group, self._hosts, time.time(), self._stored)
+        view = view_of(group, self._hosts, time.time(), self._stored)
+        return replace(view, substitutes=substitutes(self._client, group))
 
     def is_rollout_coming(self, group: Group) -> bool:
         """Whether the stored keys are neither last good nor in a rollout yet."""

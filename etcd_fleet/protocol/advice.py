@@ -38,11 +38,16 @@ def retry_alone(part: HeldPart) -> str:
     return shlex.join(["etcd-pyctl", "put", "--retry", "--ignore-value", "--ignore-lease", "--", key])
 
 
+def is_revert(advice: str) -> bool:
+    """Whether the advice is from ``revert``, and so needs the store's history."""
+    return advice.startswith(_REVERT)
+
+
 def takes_keys_back(advice: str) -> bool:
     """Whether the command line in ``advice`` only writes earlier values back: a revert, or an undo with
     --keys.
     """
-    return advice.startswith(_REVERT) or advice.endswith(" --keys")
+    return is_revert(advice) or advice.endswith(" --keys")
 
 
 def advice_for(program: str, advice: str) -> str:

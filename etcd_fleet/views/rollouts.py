@@ -59,7 +59,7 @@ def group_lines(view: GroupView) -> Iterator[str | Styled]:
         yield joined("", [styled("warning", fg="yellow"), f"  {warning}"])
     for problem in problems_of(view.group, ()):
         yield from ("", _held_line(problem))
-        yield f"next     {advice_for(view.program, problem.advice)}"
+        yield f"next     {advice_for(view.program, view.usable(problem.advice))}"
     for rollout in view.rollouts:
         yield ""
         yield from _rollout_lines(rollout, view)
@@ -233,7 +233,9 @@ def group_document(view: GroupView) -> dict[str, Any]:
     """Return what ``rollout status --json`` prints."""
     group = view.group
     held = [
-        _held_document(resource, part, advice_for(view.program, advice_about(group, resource, part)))
+        _held_document(
+            resource, part, advice_for(view.program, view.usable(advice_about(group, resource, part)))
+        )
         for resource, part in all_held(group)
     ]
     held += [_held_document(each.resource, part, each.next) for each in view.rollouts for part in each.blamed]

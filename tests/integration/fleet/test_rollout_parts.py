@@ -185,7 +185,7 @@ def test_no_advice_leads_to_a_server_that_has_died_since(group):
 
 
 @pytest.mark.parametrize("is_overtaken", [False, True])
-def test_an_undo_says_what_to_do_if_a_compaction_has_taken_the_old_values(group, is_overtaken):
+def test_no_advice_needs_values_that_a_compaction_has_taken(group, is_overtaken):
     assert group.put(WIKI, "no server").returncode
     assert not is_overtaken or group.put(SHOP, "new").returncode == 0
     with Client([group.url]) as client:
@@ -193,7 +193,5 @@ def test_an_undo_says_what_to_do_if_a_compaction_has_taken_the_old_values(group,
         client.compact(client.get("/unread").mod_revision)
         assert "--keys" in group.ctl("rollout status web").stdout
         client.delete_prefix("/_last_good/")  # as for an operator, who may not read the copies
-    advice = re.search("next +etcd-pyctl (rollout undo .* --keys)", group.ctl("rollout status web").stdout)
-    refused = group.ctl(advice[1])
-    assert refused.returncode and "the history is compacted" in refused.stderr
-    assert "or write the right values" in refused.stderr
+    said = group.ctl("rollout status web").stdout
+    assert "--keys" not in said and f"write a value that works to {WIKI}" in said

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from etcd_agent.model.settings import Report
+from etcd_fleet.operator.compacted import substitutes
 from etcd_fleet.operator.held import advice_about
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.undo import plan_undo
@@ -44,6 +45,16 @@ def test_a_new_host_that_has_never_worked_keeps_no_change_from_the_others(hosts,
     world.hosts[-1].wake("app")  # as the scheduler does after a failed pass
     world.run(100)
     assert len(having(world, "third")) == hosts + 1
+
+
+def test_after_a_compaction_the_advice_names_only_the_key_at_fault():
+    world = group(hosts=3, canaries=1)
+    for key, kind in (("/app/a", "invalid"), ("/app/b", "good")):
+        world.put(key, kind)
+        world.run(20)
+    world.compact()
+    (advice,) = substitutes(world.client, read_group(world.client, PATHS)).values()
+    assert "/app/a" in advice and "/app/b" not in advice
 
 
 def test_the_failing_check_of_a_new_host_is_no_reason_for_an_undo():
