@@ -87,7 +87,8 @@ def test_without_timers_the_advised_command_ends_an_invitation(admin):
 def test_a_person_is_told_what_to_grant(admin, monkeypatch):
     monkeypatch.setattr("etcd_fleet.operator.plans._ANSWER_S", 1)
     person("join", admin("invite operator emil --write /shop/").stdout)
-    admin("rollout halt shop")
+    admin("put /_agents/rollout/shop/state/app {}")  # A host has joined the group.
+    assert admin("rollout halt shop").returncode == 0
     for line in ("put /shop/x 1 --check", "rollout resume shop --retry"):
         advice = person(line).stderr.split("`")[1]
         assert admin(advice.removeprefix("etcd-pyctl").replace("USER", "emil")).returncode == 0
