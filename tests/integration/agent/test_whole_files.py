@@ -65,7 +65,7 @@ class Host:
     def apply(self, *options):
         return run_ctl(self.url, "apply", str(self.git), "--files", "--prefix", PREFIX, "--prune", *options)
 
-    def merge(self, files):
+    def merge(self, files, *options):
         """Commit these contents, of which None deletes, and apply them. Returns the agent's result."""
         for name, content in files.items():
             (self.git / name).parent.mkdir(parents=True, exist_ok=True)
@@ -73,7 +73,7 @@ class Host:
                 (self.git / name).unlink()
             else:
                 (self.git / name).write_bytes(os.fsencode(content))
-        done = self.apply("--yes")
+        done = self.apply("--yes", *options)
         assert done.returncode == 0, done
         return self.command("once")
 
@@ -320,7 +320,7 @@ def test_a_password_file_stays_readable_for_the_workers(nginx):
         {"users": ""},
         {"conf.d/login.conf": login.replace("/users;", "/usres;")},
     ):
-        found, said = nginx.merge(mistake)
+        found, said = nginx.merge(mistake, "--allow-deletions")
         assert found == 3 and "the password file" in said
         assert nginx.merge(plain)[0] == 0
     for password, status, group in (("first", 0, "daemon"), ("second", 6, "root")):
@@ -358,7 +358,7 @@ def test_a_password_file_gains_no_line_that_nginx_cannot_match(nginx):
         found, said = nginx.merge({"users": good + line})
         assert found == 3 and "users:11: the line has no hash" in said and "hunter2" not in said, said
     write_tree(nginx.files, {"users": good + line})
-    assert nginx.merge({"users": f"bob:{{PLAIN}}b\n{line}"})[0] == 0
+    assert nginx.merge({"users": f"bob:{{PLAIN}}b\n{line}"}, "--allow-deletions")[0] == 0
 
 
 def test_the_status_names_a_stray_file_and_an_overwritten_edit(nginx):
