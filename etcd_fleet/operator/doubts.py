@@ -128,8 +128,9 @@ def _has_passed(group: Group, rollout: Progress, stored: StoredKeys, own: OwnKey
     for member, status in statuses.items():
         running = status.running or 0
         lacking = [write for write in stored.awaited_by(state, member) if not write.stable]
-        if status.error and status.request != ApplyKind.CHANGE:  # It lacks urgent keys, or the stable bundle.
-            return False
+        keeps_candidate = is_of_others and not status.request and running > state.log.stable
+        if status.error and status.request != ApplyKind.CHANGE and not keeps_candidate:
+            return False  # It lacks urgent keys, or the stable bundle.
         if is_of_others:
             lacking = [
                 each
