@@ -44,6 +44,8 @@ def main() -> None:
     for engine in engines if user else ():  # That user may not be able to read the agent's modules.
         with suppress(ImportError):  # The driver reports it.
             importlib.import_module(_MODULES[engine])
+            if engine == "redis":  # It looks its version up for each connection, which imports more.
+                importlib.import_module("importlib.metadata").version("redis")
     is_as_application = bool(user) and host.become(user)
     host.set_environment(user["home"] if is_as_application else "")
     if "mysql" in engines:
