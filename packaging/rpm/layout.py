@@ -10,6 +10,7 @@ files-server and so on for its %files, and wheels-libs and so on with the wheels
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -90,6 +91,15 @@ def unpack(wheel: Path, private: Path, owners: dict[str, str]) -> None:
             owners[f"{folder}/{name}"] = "libs" if name.startswith(MESSAGES) else part
 
 
+def link_equal_zones(private: Path) -> None:
+    """Make the further names of a time zone links, as in a distribution's tzdata. A wheel has copies."""
+    first: dict[bytes, Path] = {}
+    for path in sorted((private / "site-packages/tzdata/zoneinfo").rglob("*")):
+        if path.is_file() and (content := path.read_bytes()) and first.setdefault(content, path) != path:
+            path.unlink()
+            path.symlink_to(os.path.relpath(first[content], path.parent))
+
+
 def compile_for(python: str, private: Path) -> None:
     # The compiled modules do not check the time of their sources, because the files of a package do
     # not change.
@@ -148,6 +158,7 @@ def main() -> None:
     owners: dict[str, str] = {}
     for wheel in sorted(wheels.glob("*.whl")):
         unpack(wheel, private, owners)
+    link_equal_zones(private)
     for python in sys.argv[4:]:
         compile_for(python, private)
     for package, lines in lists(private, owners).items():
