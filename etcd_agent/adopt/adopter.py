@@ -36,12 +36,12 @@ from etcd_agent.config import toml_table as tables
 from etcd_agent.config.toml_edit import with_settings
 from etcd_agent.daemon.passes import applier_of, builtin_plugins
 from etcd_agent.errors import AgentError, ConfigError, GuardError, HealthError, StoreError
+from etcd_agent.fleet.group_keys import read_keys_of_group
 from etcd_agent.hooks.adoption import Adoption
 from etcd_agent.hooks.builtin import http_problem
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Health, Resource
-from etcd_agent.operations.held_keys import read_keys_of_group
 from etcd_agent.selinux.denials import Denial
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View, in_subtree

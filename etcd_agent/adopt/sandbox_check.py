@@ -20,12 +20,12 @@ from etcd_agent.adopt.release_links import lasting_folders
 from etcd_agent.apply.service import hardening
 from etcd_agent.daemon.passes import builtin_plugins
 from etcd_agent.errors import AgentError, CheckError, StoreError
+from etcd_agent.fleet.group_keys import read_keys_of_group
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.access import ServiceAccess, Use
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.operations.config_check import missing_programs
-from etcd_agent.operations.held_keys import read_keys_of_group
 from etcd_agent.process import procfs
 from etcd_agent.store.follower import Store
 from etcd_agent.systemd import drop_in

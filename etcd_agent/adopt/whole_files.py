@@ -19,11 +19,11 @@ from etcd_agent.containers.container import Container
 from etcd_agent.containers.signals import PROGRAMS
 from etcd_agent.daemon.passes import applier_of, builtin_plugins
 from etcd_agent.errors import ConfigError, FilesError, StoreError
+from etcd_agent.fleet.group_keys import read_keys_of_group
 from etcd_agent.hooks.adoption import Adoption
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
-from etcd_agent.operations.held_keys import read_keys_of_group
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View
 from etcd_client import EtcdError, PermissionDenied

@@ -106,12 +106,14 @@ class ResourceApplier:
         declared: DeclaredSecrets | None = None,
         find_writes: FindWrites = lambda wanted: {},
         read_retries: Callable[[int], Mapping[str, int]] = lambda revision: {},
+        without_held_writes: Callable[[Resource, Snapshot], Snapshot] | None = None,
     ) -> None:
         """Raises ConfigError for a resource whose plugin settings are refused, and for a broken plugin that
         could have refused a change.
 
         With ``limits``, values are checked and templates rendered in separate processes. ``find_writes``
         looks up the authors of held keys, and ``read_retries`` the requests for a retry up to a revision.
+        ``without_held_writes`` leaves out what the group holds, for a host that only writes files.
         """
         self._plugins = plugins
         self._context = context
@@ -119,6 +121,7 @@ class ResourceApplier:
         self._declared = declared
         self._find_writes = find_writes
         self._read_retries = read_retries
+        self._without_held_writes = without_held_writes
         self._state_dir = config.state_dir
         self._held_files: dict[str, HeldFile] = {}
         self._other_parts: dict[str, PassOutcome | None] = {}
@@ -367,6 +370,8 @@ class ResourceApplier:
         timing = Timing.LATER if defer and self._context.has_services else Timing.NOW
         if not noop:
             self._context.renames.take_over(resource.name)
+        if self._without_held_writes and snapshot and resource.rollout.group:
+            snapshot = self._without_held_writes(resource, snapshot)
         resource = self._versions.with_parts(resource)
         version, memory = self._versions.newest(resource, snapshot), self._context.memory(resource)
         if force or (version and memory.newest and not version.has_same_staged_writes(memory.newest)):

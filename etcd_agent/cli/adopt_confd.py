@@ -22,8 +22,8 @@ from etcd_agent.cli.support import store_of
 from etcd_agent.cli.terminal import echo, progress, section
 from etcd_agent.config.agent_file import load
 from etcd_agent.errors import AgentError, CheckError, ConfigError, FilesError, StoreError
+from etcd_agent.fleet.group_keys import read_last_good_keys
 from etcd_agent.model.settings import AgentConfig
-from etcd_agent.operations.held_keys import read_last_good_keys
 from etcd_agent.store.certificate_user import user_of
 from etcd_client import EtcdError, PermissionDenied
 from etcd_common.display.questions import is_confirmed, is_interactive

@@ -51,9 +51,7 @@ if TYPE_CHECKING:
     from etcd_agent.store.follower import Store
 
 __all__ = ["CHANGES", "cli", "main"]
-_SYNC_ONLY = click.option(
-    "--sync-only", is_flag=True, help="write the newest values, even stopped ones; check and reload nothing"
-)
+_SYNC_ONLY = click.option("--sync-only", is_flag=True, help="only write the files; check and reload nothing")
 _OBJECTS_PER_COLLECTION = 10_000
 """With Python's 700, the garbage collector takes a tenth of the time for a thousand files."""
 FAMILIES = {

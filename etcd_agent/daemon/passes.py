@@ -21,6 +21,7 @@ from etcd_agent.daemon.control import Order
 from etcd_agent.disk import stage
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.errors import AgentError
+from etcd_agent.fleet.group_keys import without_held_writes
 from etcd_agent.fleet.registrar import problem
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
@@ -103,6 +104,9 @@ def make_applier(
         declared=declared,
         find_writes=lambda wanted: find_writes(store.client, wanted) if store else {},
         read_retries=lambda revision: read_retries(store.client, revision) if store else {},
+        without_held_writes=partial(without_held_writes, config, store)
+        if store and config.sync_only
+        else None,
     )
     if store:
         applier.honour(Permits(store.client))

@@ -20,6 +20,7 @@ from etcd_ctl.console.writes import guard_changes
 from etcd_ctl.data.changes import transactions
 from etcd_ctl.data.revert import has_changed, has_lease
 from etcd_ctl.data.transfer import lookup_in
+from etcd_fleet.operator.undone import stopped_values
 from etcd_fleet.protocol.wording import Wording
 
 
@@ -65,9 +66,10 @@ def _relative_to(folder: bytes, keys: Mapping[bytes, bytes], name: str) -> dict[
 def answer_revert(question: Question) -> Document:
     """Plan a revert of the request's `revisions`: return its transactions, and the keys that it leaves alone.
 
-    A key is left alone if it has a lease, or was changed again since.
+    A key is left alone if it has a lease, or was changed again since. A revert to a stopped value is
+    declined.
     """
-    undone = _net_changes(question, sorted(map(int, question["revisions"])))
+    undone, first_writes = _net_changes(question, sorted(map(int, question["revisions"])))
     present = stored(question.client, undone)
     changes, kept = [], []
     for key, event in sorted(undone.items()):
@@ -79,17 +81,27 @@ def answer_revert(question: Question) -> Document:
         else:
             changes.append(change)
     guard_changes(question, changes, is_restore=True)
+    prefixes, reverted = (
+        (question.rollout_prefix, question.report_prefix),
+        (first_writes[each.key] for each in changes),
+    )
+    for name in stopped_values(question.client, *prefixes, question.user, reverted):
+        raise Declined(Wording.STOPPED_VALUE(key=printable(name)))
     return {"parts": _parts(question, changes), "kept": kept}
 
 
-def _net_changes(question: Question, revisions: Sequence[int]) -> dict[bytes, Event]:
+def _net_changes(
+    question: Question, revisions: Sequence[int]
+) -> tuple[dict[bytes, Event], dict[bytes, Event]]:
     """Return the combined effect of these revisions on each key that is not internal, as one event per key.
 
     The event is the key's last one, and its `prev_kv` is the key before these revisions. If another write
-    came between them, `prev_kv` is that write, so that a revert keeps it.
+    came between them, `prev_kv` is that write, so that a revert keeps it. The second result has the event
+    that has replaced that `prev_kv`.
     """
     internal = (*PREFIXES, f"{question.agents_prefix}/".encode())
     found: dict[bytes, Event] = {}
+    first: dict[bytes, Event] = {}
     for revision in revisions:
         try:
             events = changelog.net_changes(question.client, question.readable(b""), revision, revision)
@@ -98,8 +110,9 @@ def _net_changes(question: Question, revisions: Sequence[int]) -> dict[bytes, Ev
         for key, event in events.items():
             earlier, replaced = found.get(key), event.prev_kv.mod_revision if event.prev_kv else 0
             is_adjacent = earlier and replaced <= earlier.kv.mod_revision  # A write between them stays.
-            found[key] = replace(event, prev_kv=earlier.prev_kv) if earlier and is_adjacent else event
-    return {key: event for key, event in found.items() if not key.startswith(internal)}
+            first[key] = first[key] if is_adjacent else event
+            found[key] = replace(event, prev_kv=first[key].prev_kv)
+    return {key: event for key, event in found.items() if not key.startswith(internal)}, first
 
 
 def _parts(question: Question, changes: Sequence[KeyChange]) -> list[Sequence[KeyChange]]:

@@ -77,7 +77,7 @@ def revert(
     in one transaction. Changes that do not fit into one are refused, unless you give --in-parts.
 
     With --change it may delete any number of keys, and restores every value that the hosts can still open.
-    A value that a group has stopped comes back only with --retry, also with --to.
+    A value that was stopped comes back only with --retry, also with --to.
 
     \b
     Examples:
@@ -120,11 +120,13 @@ def revert(
             delivery.after(client, (KeyChange(key, wanted.get(key)) for key in undone))
             return
         delivery.guard(client, changes, lambda: selection.permanent_keys(client))
-        delivery.refuse_stopped(client, filter(None, (undone[each.key].prev_kv for each in changes)))
+        keys = {each.key for each in changes}
+        with waiting("looking for stopped values"):
+            delivery.refuse_stopped(client, _first_writes(client, spans, keys, first, change or 0))
         if not in_parts and not propose:
             require_one_transaction(client, changes, FEWER_OR_IN_PARTS)
         show_plan(changes)
-        _name_other_authors(client, spans, {each.key for each in changes}, (first, change or 0), settings)
+        _name_other_authors(client, spans, keys, (first, change or 0), settings)
         if patch:
             show_values(client, changes, f"revision {first - 1}", show_secrets=show_secrets)
         if not note and (propose or changelog.records_authors(client)):
@@ -201,6 +203,15 @@ def _net_changes(client: Client, spans: Sequence[Span], first: int, last: int) -
     except Compacted as error:
         advice = ": see `etcd-pyutl backup`" if changelog.records_authors(client) else ""
         raise Failure(f"{error.text}; older values are only in backups{advice}") from None
+
+
+def _first_writes(
+    client: Client, spans: Sequence[Span], keys: Set[bytes], first: int, last: int
+) -> Iterable[Event]:
+    """Return the first write to each of these keys among the revisions ``first`` to ``last``; 0 is now."""
+    newest_first = changelog.log(client, spans, min_revision=first, max_revision=last)
+    events = (each for change in newest_first for each in change.events if each.kv.key in keys)
+    return {each.kv.key: each for each in events}.values()
 
 
 def has_lease(event: Event, present: Mapping[bytes, KeyValue]) -> bool:

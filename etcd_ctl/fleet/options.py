@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from etcd_client._tools.guard import Write
     from etcd_client._tools.proposal_format import Proposal
     from etcd_client.changeset import KeyChange
-    from etcd_client.types import KeyValue
+    from etcd_client.types import Event
     from etcd_fleet.operator.guarding import Prefixes
     from etcd_fleet.operator.problems import Problem
 
@@ -143,16 +143,16 @@ class Delivery(DeliveryOptions):
         prefixes = f"{self.agents_prefix}/rollout", f"{self.agents_prefix}/status"
         return [problem for _, problem in held_beside(client, *prefixes, self._user, keys)]
 
-    def refuse_stopped(self, client: Client, restored: Iterable[KeyValue]) -> None:
-        """Raise Failure if a group has stopped any of these earlier puts, unless --retry is given."""
-        from etcd_fleet.operator.undone import stopped_puts
+    def refuse_stopped(self, client: Client, reverted: Iterable[Event]) -> None:
+        """Raise Failure if one of these writes has replaced a stopped value, unless --retry is given."""
+        from etcd_fleet.operator.undone import stopped_values
 
         if Override.RETRY in self.overrides:
             return
-        puts = {kv.key.decode("utf-8", "surrogateescape"): kv.mod_revision for kv in restored}
-        for key, group in stopped_puts(client, f"{self.agents_prefix}/rollout", self._user, puts):
+        prefixes = f"{self.agents_prefix}/rollout", f"{self.agents_prefix}/status"
+        for key in stopped_values(client, *prefixes, self._user, reverted):
             raise Failure(
-                f"{printable(key)} would get back a value that group {group} has stopped; nothing was "
+                f"{printable(key)} would get back a value that was rolled back or undone; nothing was "
                 f"written. Write a value that works, or give {Override.RETRY} if you mean it",
                 REJECTED,
             )

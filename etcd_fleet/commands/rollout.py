@@ -71,15 +71,15 @@ _number = click.option(
 )
 
 
-def _check_group(client: Client, caller: Caller, paths: Paths, *, is_refused: bool = False) -> None:
-    """Warn of a group that no host has ever joined; with ``is_refused``, raise NotApplicable.
+def _check_group(client: Client, caller: Caller, paths: Paths) -> None:
+    """Raise NotApplicable for a group that no host has ever joined.
 
-    A host's own group is never refused, so that it can be halted before the agent's first start.
+    A host's own group only gets a warning, so that it can be halted before the agent's first start.
     """
     try:
         check_group_exists(client, paths, caller.report_prefix)
     except NotApplicable as error:
-        if is_refused and paths.group != caller.own_group:
+        if paths.group != caller.own_group:
             raise
         echo(f"warning: {error}", err=True)
 
@@ -122,7 +122,7 @@ def rollout_status(
         raise click.UsageError("--allow-stopped needs --wait")
     limit_s = _parse_timeout(timeout)
     with caller.connect() as client:
-        _check_group(client, caller, paths, is_refused=wait)
+        _check_group(client, caller, paths)
         new_observer = partial(GroupObserver, client, paths, caller.report_prefix, resource)
         if watch:
             for _ in redraws(client, [paths.top, f"{caller.report_prefix}/"], as_json):
@@ -255,7 +255,7 @@ def rollout_halt(caller: Caller, group: str | None, reason: str) -> None:
     """
     paths = paths_of(caller, group)
     with caller.connect() as client, waiting("writing to the store"):
-        _check_group(client, caller, paths, is_refused=True)
+        _check_group(client, caller, paths)
         actions.halt_group(client, paths, by=caller.signature(), reason=reason, now=time.time())
     echo(f"group {paths.group} is halted")
 
@@ -282,7 +282,7 @@ def rollout_resume(
     if (resource or number) and not (resource and number and retry):
         raise click.UsageError("expected --resource and --rollout together, and with --retry")
     with caller.connect() as client, waiting("writing to the store"):
-        _check_group(client, caller, paths, is_refused=True)
+        _check_group(client, caller, paths)
         if resource and number:
             _retry_one(client, caller, paths, resource, number)
         elif retry:
@@ -388,7 +388,7 @@ def rollout_promote(
     """
     paths = paths_of(caller, group)
     with caller.connect() as client:
-        _check_group(client, caller, paths, is_refused=True)
+        _check_group(client, caller, paths)
         if without_old_agents:
             old_agents.leave_out(client, paths)
             echo(f"group {paths.group} goes on without its old agents")
@@ -456,7 +456,7 @@ def rollout_force(
     """
     paths = paths_of(caller, group)
     with caller.connect() as client:
-        _check_group(client, caller, paths, is_refused=True)
+        _check_group(client, caller, paths)
         records = read_group(client, paths, resource)
         old_agents.check_is_upgraded(records, caller.program)
         is_held = (
@@ -514,6 +514,6 @@ def rollout_undo(
     """
     paths = paths_of(caller, group)
     with caller.connect() as client:
-        _check_group(client, caller, paths, is_refused=True)
+        _check_group(client, caller, paths)
         old_agents.check_is_upgraded(read_overview(client, paths), caller.program)
         Undo(client, caller, paths, resource, number, to, keys=keys, yes=yes, is_forced=force).run()

@@ -5,7 +5,8 @@ The warnings are advice: without the permission or an answer there are none, and
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from shlex import quote
@@ -16,16 +17,14 @@ from etcd_client.admin.users import Users
 from etcd_client.client import Client
 from etcd_client.errors import EtcdError, FailedPrecondition, NotFound, OutOfRange
 from etcd_client.ops import prefix_of
-from etcd_client.types import KeyValue, to_bytes
+from etcd_client.types import Event, KeyValue, to_bytes
 from etcd_fleet.operator.groups import groups_in
 from etcd_fleet.protocol.paths import Paths
 
 if TYPE_CHECKING:
     from etcd_fleet.operator.problems import Problem
-    from etcd_fleet.protocol.group_log import Write
     from etcd_fleet.protocol.progress import Progress
     from etcd_fleet.protocol.records import HeldPart, PartPattern
-    from etcd_fleet.state.group import ResourceState
 
 _MOST_REPORTS = 1000
 """Each put reads the reports, so a large fleet gives only a sample."""
@@ -74,32 +73,30 @@ def value_warnings(
                     )
 
 
-def stopped_puts(
-    client: Client, prefix: str, user: str | None, puts: Mapping[str, int]
-) -> Iterator[tuple[str, str]]:
-    """Yield the keys whose puts of these revisions a group had stopped when they were overwritten.
+def stopped_values(
+    client: Client, prefix: str, report_prefix: str, user: str | None, writes: Iterable[Event]
+) -> Iterator[str]:
+    """Yield the keys whose earlier values were stopped when these writes replaced them.
 
-    Each comes with the name of that group.
+    A stop ends with such a write, so this reads the records as the store had them just before it.
     """
-    from etcd_fleet.operator.queries import read_folders  # Slow to import, and seldom needed.
+    by_revision: defaultdict[int, dict[str, Event]] = defaultdict(dict)
+    for write in writes:
+        by_revision[write.kv.mod_revision][write.kv.key.decode("utf-8", "surrogateescape")] = write
+    for revision, of_key in by_revision.items():
+        for _, problem in held_beside(client, prefix, report_prefix, user, of_key, revision - 1):
+            # The records can lag behind an earlier correction, so the key's name is not enough.
+            for key in of_key.keys() & problem.part.keys if problem.part.is_stopped else ():
+                if _replaces_value_of(client, of_key[key], problem.part.revision):
+                    yield key
 
-    with suppress(EtcdError):
-        for paths in _groups(client, prefix, user):
-            for state in read_folders(client, paths, "keys", "log", "history", "state").resources.values():
-                yield from ((key, paths.group) for key, at in _corrected_puts(state) if puts.get(key) == at)
 
-
-def _corrected_puts(state: ResourceState) -> Iterator[tuple[str, int]]:
-    """Yield key and revision of each put that has failed or was undone, and was then overwritten."""
-    rollouts = (each for each in state.rollouts() if each.has_failed or each.is_undone)
-    failed = {change.revision for each in rollouts for change in each.changes}
-    previous: dict[str, Write] = {}
-    for write in state.log.writes:
-        for key in write.keys:
-            # A write that became stable before its successor has been the last good value after all.
-            if (old := previous.get(key)) and old.revision in failed and old.stable == write.stable:
-                yield key, old.values[key]
-            previous[key] = write
+def _replaces_value_of(client: Client, write: Event, revision: int) -> bool:
+    """Whether a write has replaced the value that its key had at the revision of a stop."""
+    with suppress(OutOfRange):  # A stop that has outlasted the history has seen no other value.
+        stopped = client.range(write.kv.key, revision=revision).kvs
+        return [kv.value for kv in stopped] == ([write.prev_kv.value] if write.prev_kv else [])
+    return True
 
 
 def _failed_values(

@@ -56,19 +56,22 @@ class HeldReport:
     patterns: tuple[PartPattern, ...] = ()
     is_among_others: bool = False
     is_stopped_elsewhere: bool = False
+    revision: int = field(default=0, compare=False)
+    """The store had the stopped values at this revision. Hosts that hold the same writes may differ in it."""
 
     @classmethod
     def of(cls, part: HeldPart) -> HeldReport:
         """Return the report of a held part."""
         keys, authors = tuple(part.keys), tuple(part.authors)
         told = cls(part.name, str(part.state), keys, authors, part.cause, part.patterns, part.is_among_others)
-        return replace(told, is_stopped_elsewhere=part.is_stopped_elsewhere)
+        revision = part.revision if part.is_stopped else 0  # Each test of a waiting write gives it another.
+        return replace(told, is_stopped_elsewhere=part.is_stopped_elsewhere, revision=revision)
 
     def as_part(self) -> HeldPart:
         """Return the held part, without the revisions of its writes."""
         changes = tuple(Change(keys=self.keys, author=author) for author in self.authors or ("",))
         part = HeldPart(self.name, self.state, self.cause, changes, patterns=self.patterns)
-        return replace(part, is_among_others=self.is_among_others)
+        return replace(part, is_among_others=self.is_among_others, revision=self.revision)
 
     def __str__(self) -> str:
         return str(self.as_part())

@@ -104,6 +104,7 @@ class Wording(Enum):
     NO_STATE_BEFORE = "The group has no record of the state before this rollout."
     KEYS_CHANGED = "Changed since the comparison: {keys}."
     COMPACTED = "This change has been compacted."
+    STOPPED_VALUE = "{key} would get back a value that was rolled back or undone. Write a value that works."
     UNKNOWN_PLACEHOLDER = "In a layer, expected %H, a label in braces or %%, not {found}."
     TOO_MANY_KEYS = "The layers have more than {count} keys. Give longer prefixes."
     PROPOSAL_FORMAT = "It is not in the format of a proposal."
