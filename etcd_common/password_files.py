@@ -5,14 +5,22 @@ from __future__ import annotations
 import re
 
 # A hash that names its scheme. One of DES looks like any other word, and so identifies no such file.
-_LOGIN = re.compile(rb"(?m)^[^:\s]++:((?:\$[\w,=]++\$|\{[A-Z0-9]++\})\S++)")
+_HASH = rb"((?:\$[\w,=]++\$|\{[A-Z0-9]++\})\S++)"
+_LOGIN = re.compile(rb"(?m)^[^:\s]++:" + _HASH)
+# In other files this would also match a directive such as `proxy_cache_key $scheme:$host$uri`.
+_LOGIN_WITH_SPACES = re.compile(rb"(?m)^[^:\s][^:\n]*+:" + _HASH)
 _USER = re.compile(rb"(?m)^([^#:\s][^:\n]*):")
-_OTHER_LINE = re.compile(rb"(?m)^(?!#|\s*$|[^:\s]+:\S)")
+_OTHER_LINE = re.compile(rb"(?m)^(?!#|[^\S\n]*+$|[^:\s][^:\n]*+:\S)")
 
 
 def hash_spans(content: bytes) -> list[tuple[int, int]]:
     """Return the start and the end of the hash in each line that has a login, even behind a #."""
-    return [found.span(1) for found in _LOGIN.finditer(content)]
+    login = _LOGIN_WITH_SPACES if _is_password_file(content) else _LOGIN
+    return [found.span(1) for found in login.finditer(content)]
+
+
+def _is_password_file(content: bytes) -> bool:
+    return bool(_LOGIN.search(content)) and not _OTHER_LINE.search(content)
 
 
 def count_removed_users(old: bytes, new: bytes) -> tuple[int, int]:
@@ -20,7 +28,7 @@ def count_removed_users(old: bytes, new: bytes) -> tuple[int, int]:
 
     Both are 0 if ``old`` is no password file.
     """
-    if not _LOGIN.search(old) or _OTHER_LINE.search(old):
+    if not _is_password_file(old):
         return 0, 0
     users = set(_USER.findall(old))
     return len(users.difference(_USER.findall(new))), len(users)
