@@ -63,7 +63,8 @@ class Delivery(DeliveryOptions):
         """Warn of undone values, and refuse the changes if the hosts do, or if they could not be followed."""
         values = _values(changes)
         self.warn_of_undone(client, {*values, *self._retried_keys})
-        self._warn_of_failed(client, values)
+        if not self.retried:
+            self._warn_of_failed(client, values)
         if self.wait:
             from etcd_ctl.fleet.wait import look_before
 

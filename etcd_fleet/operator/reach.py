@@ -59,7 +59,7 @@ def reach_of(
     changed, behind, living, absent = set[str](), set(lagging), set[str](), set[str]()
     for host, resource, status, log in _statuses(groups, is_in_scope):
         living.add(host)
-        if status.state != HostState.DONE or status.error:
+        if status.state != HostState.DONE or status.error or any_overlap(status.left_out, keys):
             behind.add(host)
         elif _has_changed(status, log, keys, revision, has_report=(host, resource) in before):
             changed.add(host)

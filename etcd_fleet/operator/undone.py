@@ -154,12 +154,13 @@ def held_warnings(
     """
     lines: dict[object, tuple[str, Problem]] = {}
     for group, problem in held_beside(client, prefix, report_prefix, user, keys, revision):
-        part = problem.part
+        if set((part := problem.part).keys) <= set(keys):
+            continue
         line = (group, problem.place, part.cause) if group and part.is_stopped else len(lines)
         earlier = lines[line][1].part.changes if line in lines else ()
         lines[line] = group, replace(problem, part=replace(part, changes=(*earlier, *part.changes)))
     for group, problem in lines.values():
-        if not set(problem.part.keys) <= set(keys) and f"({problem.part.writes_text})" not in told:
+        if f"({problem.part.writes_text})" not in told:
             yield problem.warning(group, program)
 
 

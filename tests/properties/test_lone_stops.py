@@ -11,10 +11,9 @@ from etcd_fleet.protocol import bundles
 from tests.properties.lone_stops import KEYS, LEADER, TEMPLATE, LoneHost, lone_values_stay_stopped
 
 A1, A2, B1, B2 = KEYS
-RARE_SEEDS = (119, 152)  # a leased write corrects a stopped leased write after a rollback by hand
 
 
-@pytest.mark.parametrize("seed", sorted({*range(int(os.environ.get("AGENT_SEEDS", "30"))), *RARE_SEEDS}))
+@pytest.mark.parametrize("seed", range(int(os.environ.get("AGENT_SEEDS", "30"))))
 def test_stopped_values_stay_stopped(seed):
     lone_values_stay_stopped(seed)
 
@@ -122,6 +121,16 @@ def test_a_leased_write_over_a_setting_is_stopped_but_a_failover_is_not():
     host.put({LEADER: "bad leader"}, leased=True)
     with pytest.raises(AssertionError, match="keeps bad leader"):
         host.run()
+
+
+def test_a_leased_write_corrects_a_stopped_one_after_a_rollback_by_hand():
+    host = LoneHost()
+    kept = host.write({B1: "good"})[B1]
+    host.write({A1: "bad"}, leased=True)
+    host.write({B2: "good"})
+    host.roll_back()
+    corrected = host.write({A1: "good leased"}, leased=True)
+    assert (corrected | {B1: kept}).items() <= host.running.items()
 
 
 def test_a_second_rollback_restores_nothing():

@@ -123,3 +123,13 @@ def test_a_mistyped_group_is_not_reported_as_well(shop, command):
     mistyped = shop.ctl("rollout", command, "wbe")
     assert mistyped.returncode == 1 and "living hosts are in: web" in mistyped.stderr
     assert shop.ctl("rollout", command, "web").returncode == 0
+
+
+def test_a_retry_does_not_warn_of_the_write_that_it_sends_out(shop):
+    shop.ctl("rollout", "halt", "web")
+    shop.ctl("put", "/shop/value", "bad")
+    shop.ctl("put", "/shop/more", "1")
+    shop.ctl("rollout", "resume", "web")
+    wait_until(lambda: shop.ctl("rollout", "status", "web").stdout.count("is held") == 2, "both stops")
+    warning = shop.ctl("put", "/shop/more", "1", "--retry").stderr.partition("Warning")[2]
+    assert "/shop/value" in warning and "/shop/more" not in warning

@@ -45,6 +45,42 @@ def test_a_retry_is_one_more_attempt_of_the_canary(on_failure, is_cause_gone, mo
         assert (len(attempts), having(world, "bad"), world.operator.rollout().state) == (1, [], "halted")
 
 
+def test_a_canary_whose_agent_was_down_follows_the_retry(monkeypatch):
+    world = group(hosts=3, canaries=1)
+    world.put("/app/a", "bad")
+    world.settle(6)
+    monkeypatch.setattr(fleet_host, "has", lambda files, word: False)
+    world.ran = lambda *_: None  # The oracle knows no cure.
+    world.stops["app"].started = {world.keys["/app/a"]}
+    for host in world.hosts:
+        host.stop()
+    world.operator.retry()
+    world.run(2)
+    for host in world.hosts:
+        host.start()
+    world.run(60)
+    assert len(having(world, "bad")) == 3 and world.operator.is_applied()
+
+
+def test_a_stopped_key_holds_the_urgent_keys_of_each_of_its_transactions():
+    world = group(hosts=3, canaries=1)
+    before = world.files("app")
+    for name, kind in (("first", "good"), ("second", "bad")):
+        world.client.txn(success=[ops.put("/app/a", world.unique(kind)), ops.put(f"/services/{name}", "")])
+    world.changed()
+    world.settle()
+    assert world.files("app") == before and not world.operator.is_applied()
+
+
+def test_a_host_without_files_gets_them_when_its_first_deployment_comes():
+    world = group(hosts=3, canaries=1)
+    world.join(has_layer=False)
+    world.deploy("good")
+    assert world.files("app")["h3"] is None
+    world.roll_out()
+    assert world.files("app")["h3"] == world.files("app")["h0"] and world.operator.is_applied()
+
+
 def crash_late(world, host, earlier):
     """The service fails after the end of the rollout, and the host restores its earlier files."""
     host.disks["app"].before_crash, host.disks["app"].crashes_at = (earlier,), world.now
@@ -143,6 +179,15 @@ def test_hosts_without_a_group_are_counted_by_their_reports():
     ]
     reach = reach_of([], after, lambda roots: "/app" in roots, file_hashes(before), ["/app/a"], 9)
     assert reach == Reach(changed=1, unaffected=1, behind=1, absent=("d",))
+
+
+def test_a_member_that_has_left_the_key_out_counts_as_failed():
+    records = group(hosts=3).operator.look()[0]
+    statuses = records.resources["app"].statuses
+    member = min(statuses)
+    statuses[member] = replace(statuses[member], left_out=("/app/new",))
+    for key, behind in (("/app/new", 1), ("/app/other", 0)):
+        assert reach_of([records], [], lambda roots: True, {}, [key], 10**6).behind == behind
 
 
 def test_a_deployment_that_has_missed_a_host_shows_until_it_is_complete():
