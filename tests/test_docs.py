@@ -241,7 +241,7 @@ def test_the_manual_and_the_help_use_the_standard_terms() -> None:
 
 
 def test_no_guide_sends_its_reader_to_a_design_note() -> None:
-    guides = [path for path in MANUAL if re.match(r"docs/(how-|tutorials/|troubleshooting)", path)]
+    guides = [path for path in MANUAL if re.match(r"docs/(how-|tutorials/|troubleshooting|upgrading)", path)]
     links = [(path, link) for path in guides for link in markdown.links(read(path))]
     assert links and [each for each in links if re.search(r"adr/|DESIGN\.md", each[1])] == []
 
@@ -259,7 +259,7 @@ def test_each_claim_about_the_agent_links_to_its_test() -> None:
     assert [claim for claim in claims if not markdown.links(claim)] == []
 
 
-# --- the README's first commands, and the tour ------------------------------------------------------------
+# --- the README's tour ------------------------------------------------------------------------------------
 
 SEPARATOR = "\x1e"
 
@@ -290,15 +290,19 @@ def as_script(blocks: list[markdown.Block]) -> tuple[str, list[tuple[str, str]]]
     return "\n".join(script), parts
 
 
-def test_the_first_commands_of_the_readme(tmp_path: Path) -> None:
-    start, stop = (block for block in markdown.blocks(read("README.md")) if block.language == "sh")
-    follow([start, markdown.Block("text", "OK\n/app/db\npostgres://db1/app\n", ""), stop], tmp_path)
+TOUR = markdown.blocks(section(read("README.md"), "A tour in a clone"))
 
 
 def test_the_tour(tmp_path: Path) -> None:
+    follow(TOUR, tmp_path)
+
+
+def test_the_example_with_etcdctl_and_curl(tmp_path: Path) -> None:
     if shutil.which("etcdctl") is None:
         pytest.skip("etcdctl is not installed")
-    follow(markdown.blocks(read("docs/tutorials/tour.md")), tmp_path)
+    start = markdown.Block("sh", TOUR[0].text.partition("etcd-pyctl")[0], "")
+    example = section(read("docs/reference/etcd-api.md"), "An example with etcdctl and curl")
+    follow([start, *markdown.blocks(example), markdown.Block("sh", "kill %1 && wait %1\n", "")], tmp_path)
 
 
 def follow(blocks: list[markdown.Block], tmp_path: Path) -> None:

@@ -37,7 +37,7 @@ _PLUGINS = ("nginx", "haproxy")
 _NEW_RESOURCE = """\
 #:schema /usr/share/etcd-py-agent/schemas/resource.json
 # Written by `etcd-py-agent adopt`. You may edit it; a later adopt keeps your changes.
-# The manual: /usr/share/doc/etcd-py-agent/docs/how-to/whole-files.md
+# The manual: /usr/share/doc/etcd-py-agent/docs/how-to/git.md
 
 [resource]
 prefix = {prefix}

@@ -202,7 +202,7 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             inspect += f", or stop it and: {replace}"
         if each.fault in CERTIFICATE_FAULTS:  # It has got as far as the handshake, so it runs.
             start = f"journalctl -u etcd-py  # on {name}; it runs, but no member has a link to it: "
-            start += renew or "copy the current CA files and certificates to it; see docs/appendix/by-hand.md"
+            start += renew or "copy the current CA files and certificates to it; see docs/how-to/by-hand.md"
         if status is None and each.fault == Fault.LOST_WRITES:
             # It has refused the login, and so it would that of `snapshot save`.
             fix = (

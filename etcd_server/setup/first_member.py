@@ -74,7 +74,7 @@ def _is_secured(unit: Unit, members: int) -> bool:
             return True
         raise SetupError(
             f"{unit.data_dir} belongs to a cluster of {members} members, which a new name, address or CA "
-            "would break; to secure a running cluster, see docs/appendix/by-hand.md"
+            "would break; to secure a running cluster, see docs/how-to/by-hand.md"
         )
     if (
         not members

@@ -165,7 +165,7 @@ def inspect(member: cluster.Member, metrics_sources: Sequence[str], *, firewall:
         if variables.get(f"ETCD_{name}", "") not in ("", "false"):
             raise SetupError(
                 f"this member is configured by hand, with ETCD_{name}: remove that from {CONFIGURATION}/"
-                "etcd-py.conf or the unit's drop-in, or go on by hand as in docs/appendix/by-hand.md"
+                "etcd-py.conf or the unit's drop-in, or go on by hand as in docs/how-to/by-hand.md"
             )
     if not variables.get("ETCD_DATA_DIR"):
         raise SetupError(f"{CONFIGURATION}/etcd-py.conf: expected ETCD_DATA_DIR")

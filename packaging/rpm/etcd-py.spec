@@ -427,7 +427,7 @@ fi
 
 %files monitoring
 %license LICENSE
-%doc docs/how-to/monitoring.md docs/reference/alerts.md docs/reference/metrics.md
+%doc docs/how-to/monitoring.md docs/reference/doctor.md docs/reference/metrics.md
 %dir %{_datadir}/etcd-py
 %{_datadir}/etcd-py/monitoring
 

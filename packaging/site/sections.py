@@ -18,7 +18,6 @@ _WEIGHTS = {
     "reference/plugin-api": 0.5,
     "reference/": 0.85,
     "repository/": 0.85,
-    "appendix/": 0.85,
 }
 """How much a match counts, by the first of these that begins the path. Most readers want a guide."""
 

@@ -1,4 +1,4 @@
-"""A CA is replaced under running agents, in both ways of docs/appendix/by-hand.md. Open connections would
+"""A CA is replaced under running agents, in both ways of docs/how-to/by-hand.md. Open connections would
 hide a refusal, so the agents' member is restarted after each step."""
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ def works_anew(fleet: AgentFleet, member: Server) -> None:
 
 def test_by_trusting_both(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    section = markdown.section(markdown.read("docs/appendix/by-hand.md"), "Replacing a CA")
+    section = markdown.section(markdown.read("docs/how-to/by-hand.md"), "Replacing a CA")
     *creating, joining = re.findall(r"^\$ (.*)", section, re.MULTILINE)
     for pki in ("old", "new"):
         for line in creating:

@@ -51,7 +51,9 @@ def test_the_commands(etcd: servers.Server, tmp_path: Path) -> None:
         (tmp_path / guide).mkdir()
         # The guide for etcd needs several machines, so its steps are repeated for one.
         page = "tests/convert/move_from_etcd.md" if guide == "etcd" else f"docs/how-to/from-{guide}.md"
-        text = read(page).replace("/etc/", f"{tmp_path}/{guide}/etc/")
+        # The rest of confd's guide needs systemd: tests/packages/booted/deployments/test_confd.py runs it.
+        text = section(read(page), "Converting by hand") if guide == "confd" else read(page)
+        text = text.replace("/etc/", f"{tmp_path}/{guide}/etc/")
         ports = dict(zip(("2379", "12379", "12380"), (etcd.client_port, *servers.free_ports(2)), strict=True))
         for documented, port in ports.items():
             text = re.sub(rf"127\.0\.0\.1:{documented}\b", f"127.0.0.1:{port}", text)
@@ -83,10 +85,14 @@ def run(commands: list[str], folder: Path) -> tuple[int, list[str]]:
 
 
 @pytest.mark.parametrize(
-    ("guide", "heading"), [("confd", "From Go to Jinja2"), ("consul-template", "Functions")]
+    ("guide", "page", "heading"),
+    [
+        ("confd", "docs/reference/go-templates.md", "From Go to Jinja2"),
+        ("consul-template", "docs/how-to/from-consul-template.md", "Functions"),
+    ],
 )
-def test_the_tables(guide: str, heading: str) -> None:
-    table = rows(section(read(f"docs/how-to/from-{guide}.md"), heading))
+def test_the_tables(guide: str, page: str, heading: str) -> None:
+    table = rows(section(read(page), heading))
     assert len(table) > 5
     for cells in table:
         go, jinja = (cell.strip("`").replace("\\|", "|") for cell in cells)

@@ -48,4 +48,4 @@ def test_a_page_leaves_its_secrets_masked(page: Path) -> None:
 
 def test_the_pages_with_secrets_are_found() -> None:
     names = {page.stem for page in PAGES if any(stored_secrets(page))}
-    assert names >= {"application", "patroni", "second-day", "README"}
+    assert names >= {"application", "patroni", "secrets", "README"}

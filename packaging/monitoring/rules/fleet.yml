@@ -1,4 +1,4 @@
-# Alerts for the agents. docs/reference/alerts.md lists them; ../rule-tests/fleet.yml tests them.
+# Alerts for the agents. docs/reference/doctor.md lists them; ../rule-tests/fleet.yml tests them.
 groups:
   - name: etcd-py-fleet
     rules:

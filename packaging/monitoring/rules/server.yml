@@ -1,4 +1,4 @@
-# Alerts for the members. docs/reference/alerts.md lists them; ../rule-tests/server.yml tests them.
+# Alerts for the members. docs/reference/doctor.md lists them; ../rule-tests/server.yml tests them.
 groups:
   - name: etcd-py-server
     rules:

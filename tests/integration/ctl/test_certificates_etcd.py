@@ -65,7 +65,7 @@ class Cluster:
             each.add_environment(settings[each.name])
 
     def convert_lists(self) -> None:
-        """etcd 3.7 reads revocation lists only in DER, as docs/appendix/by-hand.md says."""
+        """etcd 3.7 reads revocation lists only in DER, as docs/how-to/by-hand.md says."""
         for path in self.folder.glob("*/*.crl") if self._kind == "3.7" else ():
             path.write_bytes(
                 load_pem_x509_crl((self.folder / path.name).read_bytes()).public_bytes(Encoding.DER)

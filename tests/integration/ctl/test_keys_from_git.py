@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from etcd_client import Client
+from tests import git_page
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.integration.secure_support import protect
-from tests.markdown import blocks, read
 from tests.servers import start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -229,12 +229,11 @@ def test_a_refusal_names_the_host_that_fails_without_the_change(client, url, tmp
 
 
 def test_the_pipeline_of_the_page(client, url, tmp_path):
-    options, export, review, merge, nightly, mark, revert, *_ = (
-        block.text for block in blocks(read("docs/how-to/git.md"))
-    )
+    export, review, merge = git_page.EXPORT_SETTINGS, git_page.PULL_REQUEST, git_page.MERGE
+    nightly, mark, revert = git_page.NIGHTLY, git_page.DRIFT, git_page.REVERT
 
     def run(script, status=0):
-        for line in script.replace("$KEYS", options.split('"')[1]).replace("30m", f"{WAIT_S}s").splitlines():
+        for line in git_page.job(script, git_page.SETTINGS).replace("30m", f"{WAIT_S}s").splitlines():
             program, *words = shlex.split(line)
             if program == "git":
                 git = ["git", "-c", "user.name=Ann", "-c", "user.email=ann@example.com", *words]

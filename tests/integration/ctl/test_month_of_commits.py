@@ -1,4 +1,4 @@
-"""The pipeline's user and the jobs of git.md and whole-files.md, as printed, with a real agent."""
+"""The pipeline's user and the jobs of docs/how-to/git.md, as printed, with a real agent."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import pytest
 from etcd_client import Client
 from etcd_ctl.setup import permissions
 from etcd_fleet.setup.accounts import Accounts
+from tests import git_page
 from tests.ctl import run_ctl
 from tests.integration.ctl.test_commits import Repository, git
 from tests.integration.fleet_support import AgentFleet
-from tests.markdown import blocks, read
 from tests.servers import start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -34,18 +34,13 @@ class Pipeline:
 
     def __init__(self, url, fleet, kind):
         self.url, self.fleet, self.kind = url, fleet, kind
-        page = [block.text for block in blocks(read("docs/how-to/git.md"))]
-        self.recipe = page[-1]
-        jobs = [each.replace("$KEYS", page[0].split('"')[1]) for each in page[2:5]]
-        self.review, self.merge, self.nightly = jobs
+        self.recipe = git_page.USER
+        options = git_page.SETTINGS
         if kind == "files":
-            jobs = [
-                each.text for each in blocks(read("docs/how-to/whole-files.md")) if "apply edge/" in each.text
-            ]
-            self.review, self.merge = (
-                each.replace("/edge/", "/shop/").replace("edge/", "production") for each in jobs
-            )
-            self.nightly = f"{self.review} --exit-code"
+            options = git_page.FILES.replace("/edge/", "/shop/").replace("edge/", "production")
+        self.review, self.merge, self.nightly = (
+            git_page.job(each, options) for each in (git_page.PULL_REQUEST, git_page.MERGE, git_page.NIGHTLY)
+        )
 
     def run(self, line, status=0, user="ci"):
         words = shlex.split(line.replace("30m", f"{WAIT_S}s"))[1:]

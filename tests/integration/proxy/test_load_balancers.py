@@ -28,7 +28,7 @@ from tests.web_site import LOAD_STREAM
 from tests.websockets import WebSocketClient
 
 NGINX, HAPROXY = "/usr/sbin/nginx", "/usr/sbin/haproxy"
-PAGE = read("docs/appendix/proxies.md")
+PAGE = read("docs/how-to/proxies.md")
 CONFIGURATIONS = {
     # The member of these tests has no TLS.
     "HAProxy": blocks(section(PAGE, "HAProxy"))[0].text.replace(

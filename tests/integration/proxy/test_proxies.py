@@ -239,7 +239,7 @@ def test_tls_on_both_sides(tmp_path: Path) -> None:
 
 def documented(heading: str) -> list[str]:
     """The commands in a section of the manual's page on proxies."""
-    section = markdown.section(markdown.read("docs/appendix/proxies.md"), heading)
+    section = markdown.section(markdown.read("docs/how-to/proxies.md"), heading)
     return re.findall(r"^\$ (.*)", section.replace("\\\n", " "), re.MULTILINE)
 
 

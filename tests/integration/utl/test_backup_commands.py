@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/backups.md and docs/appendix/by-hand.md, with a running server."""
+"""The commands of docs/how-to/backups.md and docs/how-to/by-hand.md, with a running server."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.waiting import wait_until
 REFUSED = "of another cluster, or of this one before it was restored"
 PAGE = read("docs/how-to/backups.md")
 CHAPTER = section(PAGE, "Retention and verification")
-CHAPTER += section(read("docs/appendix/by-hand.md"), "Restoring all members")
+CHAPTER += section(read("docs/how-to/by-hand.md"), "Restoring all members")
 DOCUMENTED = "/var/backups/etcd-py"
 MOMENT = "2026-07-01T12:00:00Z"
 

@@ -1,4 +1,4 @@
-"""Runs the second day and the guide to gunicorn, as they are printed, on `m1` of the first hour."""
+"""Runs the everyday tasks and the guide to gunicorn, as they are printed, on `m1` of the first hour."""
 
 from __future__ import annotations
 
@@ -12,7 +12,18 @@ from tests import markdown
 from tests.packages.booted.computer import Computer
 from tests.packages.booted.first_hour import follow
 
-SECOND_DAY = markdown.read("docs/tutorials/second-day.md")
+EVERYDAY_TASKS = "\n".join(
+    markdown.section(markdown.read(f"docs/how-to/{page}.md"), heading)
+    for page, heading in (
+        ("rollouts", "Finding a change"),
+        ("rollouts", "Changing many keys together"),
+        ("rollouts", "Revert"),
+        ("environments", "One host differs"),
+        ("secrets", "Declaring a secret"),
+        ("monitoring", "What `doctor` tells you"),
+    )
+)
+"""The examples with the keys below /billing/, in the order in which they build on each other."""
 GUNICORN = markdown.section(markdown.read("docs/how-to/services.md"), "Restarting gunicorn without downtime")
 _TIMES_AND_REVISIONS = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|(?<=revision )\d+")
 

@@ -1,5 +1,5 @@
 """A machine with backups is destroyed. A new one is restored to one second before a deletion, by the commands
-of docs/how-to/backups.md, docs/appendix/by-hand.md and docs/appendix/queries.md.
+of docs/how-to/backups.md, docs/how-to/by-hand.md and docs/reference/etcd-pyutl.md.
 
 The tests depend on each other and run in the order of this file.
 """

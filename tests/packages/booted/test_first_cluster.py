@@ -1,6 +1,6 @@
 """The ways to a first cluster, on four machines: member by member, by a discovery service, and by DNS.
 
-The commands for discovery are from docs/appendix/by-hand.md. Each test begins with empty data directories.
+The commands for discovery are from docs/how-to/by-hand.md. Each test begins with empty data directories.
 """
 
 from __future__ import annotations

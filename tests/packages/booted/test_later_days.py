@@ -16,14 +16,14 @@ from tests import markdown
 from tests.packages.booted import first_hour
 from tests.packages.booted.computer import ETCDCTL
 from tests.packages.booted.first_hour import follow
-from tests.packages.booted.later_pages import GUNICORN, SECOND_DAY, follow_page, install_gunicorn
+from tests.packages.booted.later_pages import EVERYDAY_TASKS, GUNICORN, follow_page, install_gunicorn
 from tests.packages.booted.ssh import connect_by_ssh
 
 MEMBERS = ("m1", "m2", "m3")
 HEALTHY = "$ etcd-pyctl doctor\nOK: 3 of 3 voters answer; the cluster survives 1 failure\n"
 """How the procedures end. Here that comes later, because the lost hosts also had agents."""
 SECRET = "hunter2"
-"""A password that the second day stores."""
+"""A password that the everyday tasks store."""
 
 
 def section(page, heading):
@@ -103,8 +103,8 @@ def test_the_first_hour(cluster, site):
     cluster.assert_well()
 
 
-def test_the_second_day(cluster, site):
-    follow_page(site["m1"], SECOND_DAY)
+def test_the_everyday_tasks(cluster, site):
+    follow_page(site["m1"], EVERYDAY_TASKS)
     cluster.assert_well()
     site["m2"].wait_for(f"grep -r {SECRET} /var/backups")
 

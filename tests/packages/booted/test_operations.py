@@ -21,7 +21,7 @@ from tests.packages.booted.computer import Computer, Make
 from tests.packages.booted.network import Network
 from tests.waiting import SCENARIO_S, WAIT_S
 
-PAGES = ("install", "by-hand", "security", "queries", "backups", "from-etcd")
+PAGES = ("install", "by-hand", "security", "etcd-pyutl", "backups", "from-etcd")
 UPGRADING = "Upgrading the members"
 """The rest of its page needs an earlier release."""
 DOCUMENT = "\n".join(markdown.page(page).read_text() for page in PAGES)

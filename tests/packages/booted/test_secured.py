@@ -1,5 +1,5 @@
 """From `etcd-pyctl cert cluster` to a cluster with TLS and users, on three machines, by the commands of
-docs/appendix/by-hand.md.
+docs/how-to/by-hand.md.
 
 The tests depend on each other and run in the order of this file.
 """

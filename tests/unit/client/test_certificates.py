@@ -291,7 +291,7 @@ def test_invalid_members() -> None:
 def test_the_commands_of_the_manual(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In their order, in one folder, as a shell runs them."""
     monkeypatch.chdir(tmp_path)
-    text = markdown.section(markdown.read("docs/appendix/by-hand.md"), "Certificates")
+    text = markdown.section(markdown.read("docs/how-to/by-hand.md"), "Certificates")
     lines = re.findall(r"(?:^\$ |`)etcd-pyctl (cert .+?)(?:`|$)", text, re.MULTILINE)
     assert len(lines) > 6
     for line in lines:

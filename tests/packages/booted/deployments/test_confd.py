@@ -1,4 +1,4 @@
-"""Three hosts with confd's files on a real etcd with TLS, moved by the commands of the tutorial.
+"""Three hosts with confd's files on a real etcd with TLS, moved by the commands of the guide.
 
 The etcd is that of ETCD371, or else the host's. A script with confd's name and flags stands in for confd.
 """
@@ -14,7 +14,7 @@ from tests.packages.booted.deployments.deployment import MACHINES, MEMBERS, Depl
 from tests.packages.booted.network import Network
 from tests.tls import Issuer
 
-PAGE = (Path(__file__).parents[4] / "docs/tutorials/existing-etcd.md").read_text()
+PAGE = (Path(__file__).parents[4] / "docs/how-to/from-confd.md").read_text()
 INSTALL, LIST_GRANTS, GRANT, ADOPT = re.findall(r"```sh\n(.*)\n```", PAGE)
 URL = "https://10.0.0.1:2379"
 AS_ROOT = (

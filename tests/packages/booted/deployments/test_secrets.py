@@ -11,7 +11,7 @@ from base64 import b64decode, b64encode
 
 import pytest
 
-from tests import markdown
+from tests import git_page
 from tests.packages.booted.deployments.deployment import MEMBERS, at_once
 from tests.packages.booted.deployments.test_renewals import (
     CERTBOT,
@@ -24,8 +24,7 @@ from tests.packages.booted.deployments.test_renewals import (
 from tests.renewals import MIDDLE, NAMES, ROOT, pem
 from tests.waiting import SCENARIO_S
 
-GIT = [block.text.strip() for block in markdown.blocks(markdown.read("docs/how-to/git.md"))]
-KEYS, MERGE = GIT[0].replace("/shop/", "/app/"), GIT[3]
+KEYS, MERGE = git_page.SETTINGS.strip().replace("/shop/", "/app/"), git_page.MERGE.strip()
 PASSWORDS = {"app_blue": "Bq7vLx2RfTn9KcWe", "app_green": "Zm4HsYd8JpUa3NgV"}
 PLAIN = "Wd5CtXk6EoQi1MbS"
 """A value that is not sealed, which the search must find."""

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import markdown
+from tests import git_page
+from tests.git_page import ADOPT, ADOPT_OTHERS, EXPORT, GRANT
 from tests.packages.booted.deployments.deployment import MACHINES, MEMBERS, Deployment, at_once
 from tests.packages.booted.first_hour import PAGE as FIRST_HOUR
 from tests.packages.booted.first_hour import follow, follow_blocks, prepare
@@ -14,8 +15,7 @@ from tests.packages.booted.network import Network
 from tests.renewals import MIDDLE, pem
 from tests.waiting import SCENARIO_S
 
-PAGE = markdown.read("docs/how-to/whole-files.md")
-GRANT, ADOPT, EXPORT, ADOPT_OTHERS, PULL_REQUEST, MERGE = (it.text for it in markdown.blocks(PAGE)[:6])
+PULL_REQUEST, MERGE = (git_page.job(it, git_page.FILES) for it in (git_page.PULL_REQUEST, git_page.MERGE))
 SERVICES = ("nginx", "haproxy", "shop")
 UPSTREAM = (
     "upstream app { server 127.0.0.1:8008; }\n"
