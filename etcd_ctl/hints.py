@@ -20,7 +20,7 @@ _HINTS: tuple[tuple[type[EtcdError], str, str], ...] = (
     (errors.PermissionDenied, "", "`etcd-pyctl auth can USER read KEY`, or write, shows what a user may do"),
     (errors.Unauthenticated, "user name is empty", "give --user NAME, or ETCDCTL_USER"),
     (CommonNameRefused, "", ""),
-    (errors.Unauthenticated, "", "check --user and --password, or whether the login was revoked"),
+    (errors.Unauthenticated, "", "check --user and --password, or whether the credentials were revoked"),
     (errors.FailedPrecondition, "root user does not exist", "`etcd-pyctl user add root`"),
     (errors.Unsupported, "", "the server's version has no such call"),
     (errors.Unreachable, "Connection refused", "is the server running, and are --endpoints right?"),

@@ -239,7 +239,7 @@ _FILE = click.Path(exists=True, dir_okay=False)
 # The variable is ETCDCTL_ and the long flag.
 COMMON = (
     Common("--endpoints", "endpoints", None, "Servers, comma-separated. [default: 127.0.0.1:2379]"),
-    Common("--profile", "profile", None, "Saved endpoints and login; see `profile`."),
+    Common("--profile", "profile", None, "Saved endpoints and credentials; see `profile`."),
     Common("-w --write-out", "write_out", Format(list(FORMATS)), "Form of the output. [default: simple]"),
     Common("--hex", "hexadecimal", bool, "Print keys and values as \\xNN, IDs in hexadecimal."),
     Common("--command-timeout", "command_timeout_s", Duration(), "Time limit of a request. [default: 5s]"),

@@ -102,8 +102,8 @@ def adopt(context: click.Context, /, **options: Any) -> None:
     first host stores its files. A further host shows how its own differ, and changes them only with
     --use-keys. nginx and HAProxy are recognised. --undo leaves the files as they are then.
 
-    For confd, it takes over the login and the templates, and proves that they give the same files. It then
-    stops confd and starts the agent, without a reload. --conf names confd.toml.
+    For confd, it takes over the credentials and the templates, and proves that they give the same files. It
+    then stops confd and starts the agent, without a reload. --conf names confd.toml.
 
     \b
     Exit status:

@@ -124,11 +124,11 @@ def _with_permitted_settings(proposal: Proposal, options: Mapping[str, Any]) -> 
             echo("Nothing was changed.", err=True)
             sys.exit(CheckError.exit_status)
     lines = [
-        f"{', '.join(config.nodes) or 'members from DNS'}, {f'as {user}' if user else 'without a login'}"
+        f"{', '.join(config.nodes) or 'members from DNS'}, {f'as {user}' if user else 'without credentials'}"
     ]
     lines.append(f"group {group}" if group and is_permitted else f"no group: {_WITHOUT_GROUP}")
     if not is_permitted:
-        lines.append(f"no reports, because the login cannot write: {_WITHOUT_REPORTS}")
+        lines.append(f"no reports, because the user cannot write: {_WITHOUT_REPORTS}")
         names = ("rollout.group", "rollout.answer_plans")
         proposal = proposal.with_settings(dict.fromkeys(names))
     section("The store:", lines)

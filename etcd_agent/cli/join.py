@@ -34,16 +34,18 @@ _METRICS_PORT = 9480
 @click.option(
     "--firewall/--no-firewall", default=True, help="open the port of the metrics in firewalld, or not"
 )
-@click.option("--force", is_flag=True, help="replace the login for another cluster, or of another name")
-@click.option("--owner", metavar="USER", help="for a program: the user who runs it, and may read its login")
+@click.option("--force", is_flag=True, help="replace the credentials for another cluster, or of another name")
+@click.option(
+    "--owner", metavar="USER", help="for a program: the user who runs it, and may read its credentials"
+)
 @click.pass_context
 def join(context: click.Context, file: BinaryIO, firewall: bool, force: bool, owner: str | None) -> None:
     """Connect to a cluster with an invitation, and start the agent.
 
-    Reads the invitation from FILE or standard input. Sets the store, the login, the host's name and its group
-    in agent.toml, and keeps all else. After an interruption, run it again.
+    Reads the invitation from FILE or standard input. Sets the store, the credentials, the host's name and
+    its group in agent.toml, and keeps all else. After an interruption, run it again.
 
-    With the invitation of a program, it only saves that program's login, as etcd-pyctl join does.
+    With the invitation of a program, it only saves that program's credentials, as etcd-pyctl join does.
 
     \b
     Examples:
@@ -83,7 +85,7 @@ def _join(place: AgentPlace, invitation: Invitation, *, firewall: bool, force: b
     former = present.credentials if present else Credentials()
     is_same_cluster = ca_path.exists() and ca_path.read_text() == invitation.ca
     if former.username and not (is_same_cluster and former.username == invitation.user) and not force:
-        raise ConfigError(f"{path} has another login, of {former.username}: replace it with --force")
+        raise ConfigError(f"{path} has other credentials, of {former.username}: replace it with --force")
     saved = password_path.read_text().strip() if is_same_cluster and password_path.exists() else None
     # Several agents of one host cannot share the port.
     sources = host.networks(invitation.metrics_sources) if place.instance is None else []

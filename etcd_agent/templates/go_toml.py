@@ -67,4 +67,4 @@ def _inline(value: Any) -> str:
             return f"[{', '.join(map(_inline, value))}]"
         case Mapping():
             return f"{{{', '.join(f'{name} = {_inline(each)}' for name, each in _members(value))}}}"
-    raise RenderError("toTOML: expected texts, numbers, booleans, lists and maps")
+    raise RenderError("toTOML: expected strings, numbers, booleans, lists and maps")

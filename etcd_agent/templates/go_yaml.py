@@ -169,7 +169,7 @@ def _node(value: Any) -> yaml.Node:
         return yaml.ScalarNode(_PLAIN, re.sub("(?=[in])", ".", repr(value), count=1))
     if is_nil(value) or isinstance(value, int | float):
         return yaml.ScalarNode(_PLAIN, "null" if is_nil(value) else text(value))
-    raise RenderError("toYAML: expected texts, numbers, booleans, lists and maps")
+    raise RenderError("toYAML: expected strings, numbers, booleans, lists and maps")
 
 
 def to_yaml(value: Any) -> str:

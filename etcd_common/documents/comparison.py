@@ -17,7 +17,7 @@ from etcd_common.textfiles.yaml_text import TAG
 
 
 class _Number(NamedTuple):
-    """A text such as 089 or 1e3, which is a number in YAML 1.2 and a string for PyYAML."""
+    """A string such as 089 or 1e3, which is a number in YAML 1.2 and a string for PyYAML."""
 
     text: str
 

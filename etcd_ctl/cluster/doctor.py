@@ -68,7 +68,7 @@ def doctor(
       1  WARNING: only warnings
       2  CRITICAL: a critical finding, also if no endpoint answers
       3  UNKNOWN: the cluster, or one of its members, could not be asked from here,
-         as without the CA or a login
+         as without the CA or credentials
 
     \b
     Example:

@@ -95,7 +95,7 @@ def add(settings: Settings, *, name: str, more: tuple[str, ...], peer_urls: str,
 def remove(settings: Settings, *, name: str) -> None:
     """Remove a member. Its ID can never return to the cluster.
 
-    In a cluster from `etcd-py setup`, use `revoke member` instead, which also deletes the member's login.
+    In a cluster from `etcd-py setup`, use `revoke member` instead, which also deletes the member's user.
 
     \b
     Example:

@@ -195,7 +195,7 @@ def program(
 ) -> None:
     """Invite an application.
 
-    On its host, `etcd-pyctl join` or `etcd-py-agent join` saves the login.
+    On its host, `etcd-pyctl join` or `etcd-py-agent join` saves the credentials.
 
     \b
     Example:
@@ -324,7 +324,7 @@ def revoke(settings: Settings, *, kind: str, name: str, yes: bool) -> None:
     """
     user = Kind(kind).user(name)
     if user == settings.user_name():
-        raise Failure(f"{user} is your own login: run this on another member, or as another administrator")
+        raise Failure(f"{user} is your own user: run this on another member, or as another administrator")
     with settings.client(lasting=True) as client:
         users = Users(client)
         could_invite = user in users.users() and ROOT in users.roles_of(user)
@@ -347,7 +347,7 @@ def revoke(settings: Settings, *, kind: str, name: str, yes: bool) -> None:
         echo(f"These invitations stay valid. End those that {name} has issued or seen:")
         echo(*(f"  {_revoke_command(invited)}" for invited in still_open))
     if could_invite and kind == Kind.OPERATOR:
-        echo(f"{name} could create other logins: check `etcd-pyctl user list`.")
+        echo(f"{name} could create other users: check `etcd-pyctl user list`.")
 
 
 def _revoke_command(user: str) -> str:

@@ -20,8 +20,10 @@ from etcd_fleet.setup.places import MEMBER_PROFILE
 
 @click.command()
 @click.argument("file", type=click.File("rb"), default="-")
-@click.option("--owner", metavar="USER", help="For a program: the user who runs it, and may read its login.")
-@click.option("--force", is_flag=True, help="Replace another login in a profile of this name.")
+@click.option(
+    "--owner", metavar="USER", help="For a program: the user who runs it, and may read its credentials."
+)
+@click.option("--force", is_flag=True, help="Replace other credentials in a profile of this name.")
 @common_options(shown=False)
 def join(file: BinaryIO, owner: str | None, force: bool, **options: Any) -> None:
     """Accept an invitation, and save it as a profile.
@@ -60,9 +62,9 @@ def join(file: BinaryIO, owner: str | None, force: bool, **options: Any) -> None
 
 @click.group()
 def profile() -> None:
-    """Saved logins: list, use, save, password, remove.
+    """Saved credentials: list, use, save, password, remove.
 
-    Options and ETCDCTL_ variables come first. A profile's login is sent only to its own endpoints.
+    Options and ETCDCTL_ variables come first. A profile's credentials are sent only to its own endpoints.
 
     \b
     Examples:

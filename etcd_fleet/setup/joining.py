@@ -58,7 +58,7 @@ def saved_password(path: Path, invitation: Invitation, *, force: bool) -> str | 
         saved, ca_path = Profile.read(path), path.with_suffix(".crt")
         if saved.user != invitation.user or not ca_path.exists() or ca_path.read_text() != invitation.ca:
             raise SetupError(
-                f"the profile {path.stem} has another login: replace it with --force, "
+                f"the profile {path.stem} has other credentials: replace them with --force, "
                 "or choose a name with `etcd-pyctl join --profile NAME`"
             )
     except InputError:

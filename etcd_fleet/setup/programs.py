@@ -45,7 +45,7 @@ def join(
         # With a relative path, the two files can be copied or mounted elsewhere.
         files.write(path, replace(profile, ca_file=ca_path.name).to_text(), owner=ids)
     return [
-        f"Saved the login of the user {invitation.user} in {path}{f', for {owner}' if owner else ''}.",
+        f"Saved the credentials of the user {invitation.user} in {path}{f', for {owner}' if owner else ''}.",
         f'  Python      etcd_client.Client.from_profile("{name}")',
         "                after: pip install /usr/share/etcd-py-client/*.whl",
         f"  etcd-pyctl  etcd-pyctl --profile {name}",
@@ -67,7 +67,7 @@ def _ids_of(owner: str | None) -> tuple[int, int] | None:
             raise SetupError("expected --owner USER, the user who runs the program; that may be root")
         return None
     if not is_root:
-        raise SetupError("--owner needs root; without it, the login is saved for yourself")
+        raise SetupError("--owner needs root; without it, the credentials are saved for yourself")
     try:
         entry = pwd.getpwnam(owner)
     except KeyError:

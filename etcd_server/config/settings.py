@@ -180,7 +180,7 @@ class CommandLine:
 
 
 def parse_command_line(arguments: Sequence[str], words: list[str] | None = None) -> CommandLine:
-    """Parse flags by Go's rules: one dash or two, `-flag=value` or `-flag value`; a switch alone means true.
+    """Parse flags by Go's rules: one dash or two, `-flag=value` or `-flag value`; a boolean alone means true.
 
     words: receives the command and its arguments; flags may precede and follow them. Without it, or without a
     command, any argument that is not a flag is an error. Raises UsageError.

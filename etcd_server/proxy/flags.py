@@ -139,7 +139,7 @@ def parse(name: str, arguments: Sequence[str]) -> tuple[Values, list[Flag]]:
         f"etcd-py {name}",
         "%(prog)s start [flags]",
         command.summary,
-        "A switch takes its value as --switch=false. More: docs/how-to/proxies.md",
+        "A boolean takes its value as --name=false. More: docs/how-to/proxies.md",
         allow_abbrev=False,
     )
     parser.add_argument("action", choices=["start"], metavar="start", help="Run until SIGTERM or SIGINT.")

@@ -105,14 +105,16 @@ def plan(unit: Unit) -> list[str]:
             cas = "keep the existing CAs"
     steps = [
         f"{cas} in {CA_FOLDER}, and issue certificates that a timer renews",
-        f"turn on authentication, and save a login for this host's root in {MEMBER_PROFILE}",
+        f"turn on authentication, and save credentials for this host's root in {MEMBER_PROFILE}",
         f"write backups to {unit.check_archive()}, and keep an audit log",
         f"enable and start the member {unit.member.name} at {unit.client_url}",
     ]
     if unit.has_data:
-        steps.insert(0, f"keep the keys and users in {unit.data_dir}; clients will need TLS and a login")
+        steps.insert(0, f"keep the keys and users in {unit.data_dir}; clients will need TLS and credentials")
         steps.insert(1, "replace the password of the store's user root, if it has one")
-        steps.insert(2, "lock out agents without a login, also on this host, until `etcd-pyctl invite agent`")
+        steps.insert(
+            2, "lock out agents without credentials, also on this host, until `etcd-pyctl invite agent`"
+        )
     if unit.has_data and not unit.is_running and not certificates.existing_cas():
         steps.insert(
             3, f"lock out the clients of a restored cluster, unless you first copy its CAs to {CA_FOLDER}"
@@ -155,7 +157,7 @@ def secure(unit: Unit) -> None:
     with _become_root(unit, anonymous).client() as client:
         _make_only_member(client, unit, own)
         if ended := Accounts(client).end_expiring_invitations():
-            echo(f"The open invitations of {', '.join(ended)} have ended; their logins stay.")
+            echo(f"The open invitations of {', '.join(ended)} have ended; their credentials stay.")
     own.save(MEMBER_PROFILE)
     with anonymous.client() as client:
         if client.pages().fetch("GET", "/v2/auth/enable").document() == {"enabled": True}:

@@ -54,7 +54,7 @@ Examples:
       --advertise-client-urls http://10.0.0.1:2379
   etcd-py --config-file /etc/etcd-py/etcd-py.toml
 
-A flag is written with one dash or two, as -name=value or -name value; a switch alone means true. Each can
+A flag is written with one dash or two, as -name=value or -name value; a boolean alone means true. Each can
 also be set by an environment variable: --data-dir is ETCD_DATA_DIR. A flag wins over the environment. With
 --config-file (or ETCD_CONFIG_FILE) all settings are read from that file, by the same names, and the others
 are ignored. A duration is written as 100ms, 5s or 1h30m.

@@ -31,7 +31,7 @@ def text_or_empty(value: Any) -> syntax.Quoted:
 def text(value: Any) -> syntax.Quoted:
     """Free text, which the template environment quotes."""
     if value == "":
-        raise ValueError("expected a text that is not empty")
+        raise ValueError("expected a string that is not empty")
     return text_or_empty(value)
 
 

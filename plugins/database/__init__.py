@@ -521,7 +521,9 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
         if not pool_signal.is_rejection(error):
             raise
         # An error here would prevent the reload that can restore the login.
-        return ServiceState("pgbouncer", Activity.RUNNING, outdated="its console rejects the agent's login")
+        return ServiceState(
+            "pgbouncer", Activity.RUNNING, outdated="its console rejects the agent's credentials"
+        )
     if held is None:
         return processes.not_running(
             "pgbouncer",

@@ -459,7 +459,7 @@ def _hosts(host: Any, ports: Any, default: str | None) -> tuple[tuple[str, int],
     ``default`` stands for an empty host; None refuses one.
     """
     if not isinstance(host, str):
-        raise ValueError(f"host: expected a text, not {shown(host)}")
+        raise ValueError(f"host: expected a string, not {shown(host)}")
     names = [_host(name.strip()) if name or default is None else default for name in host.split(",")]
     numbers = [port(text.strip()) for text in str(ports).split(",")]
     if len(numbers) not in (1, len(names)):
@@ -480,16 +480,16 @@ def _host(name: str) -> str:
 
 def _text(value: Any) -> str:
     if not isinstance(value, str):
-        raise ValueError(f"expected a text, not {type(value).__name__}")
+        raise ValueError(f"expected a string, not {type(value).__name__}")
     if _CONTROL.search(value):
-        raise ValueError("expected a text without control characters (is there a line feed at its end?)")
+        raise ValueError("expected a string without control characters (is there a line feed at its end?)")
     return value
 
 
 def _filled(value: Any) -> str:
     text = _text(value)
     if not text:
-        raise ValueError("expected a text that is not empty")
+        raise ValueError("expected a string that is not empty")
     return text
 
 

@@ -109,7 +109,7 @@ def _report(dest: str, content: bytes, own: Login, stale: dict[Assignment, str])
     for each in sorted(stale, key=lambda each: each.offset):
         name = each.name if variables.NAME.fullmatch(each.name) else "this line"
         cure = "" if stale[each] else "; remove it, or build it from the agent's variables"
-        yield Problem(f"{name} would keep the present login{cure}", place(dest, content, each.offset))
+        yield Problem(f"{name} would keep the present credentials{cure}", place(dest, content, each.offset))
     if any(stale.values()):
         wanted = {each: _written_as(each, field) for each, field in own.members.items()} | stale
         pairs = {each.name: f"{each.name}={field}" for each, field in wanted.items() if field}

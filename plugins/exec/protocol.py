@@ -93,7 +93,7 @@ def answer(hook: str, output: bytes) -> dict[str, Any]:
             raise ProtocolError(f"its answer to {hook} has {name!r}; known: {known}")
     for name in ("error", "done"):
         if not isinstance(data.get(name), str | None):
-            raise ProtocolError(f"{name}: expected a text")
+            raise ProtocolError(f"{name}: expected a string")
     return data
 
 

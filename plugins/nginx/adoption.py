@@ -36,7 +36,7 @@ _HEAD = re.compile(r"(?:\s*#.*)*")
 _OF_A_TOOL = re.compile(
     r"(?i)(?:do not|don't) (?:edit|modify)|managed by|ansible managed|generated (?:by|from)"
 )
-_UNREACHED = "no site is known to pass it a request from this host without a login"
+_UNREACHED = "no site is known to pass it a request from this host without credentials"
 _RESOLVED = re.compile(r" # (\S+:\d+)")
 
 

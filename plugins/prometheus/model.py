@@ -92,7 +92,7 @@ def labels_of(value: Any) -> dict[str, str]:
         if not isinstance(name, str) or not LABEL.fullmatch(name):
             raise ValueError(f"expected the name of a label, not {shown(name)}")
         if not isinstance(text, str):
-            raise ValueError(f"{name}: expected a text, not {shown(text)}")
+            raise ValueError(f"{name}: expected a string, not {shown(text)}")
     return dict(value)
 
 

@@ -158,7 +158,7 @@ def _refuse_unfit(
     is_wired = (auth_type, settings.get("auth_hba_file")) == ("hba", hba_file)
     if auth_type not in (*_METHODS, "any") and not is_wired:
         raise ConfigError(
-            f"{path}: init cannot give the agent a login with auth_type {auth_type}: {_BY_HAND}"
+            f"{path}: init cannot give the agent credentials with auth_type {auth_type}: {_BY_HAND}"
         )
     if not os.path.isabs(auth_file):
         raise ConfigError(f"{path}: expected the whole path in auth_file, not {auth_file}")

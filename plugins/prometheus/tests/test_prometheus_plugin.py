@@ -55,7 +55,7 @@ def test_no_targets_are_an_empty_list() -> None:
         ('{"address": "a:1", "targets": ["b:1"]}', "expected an address, or targets"),
         ('{"targets": []}', "targets: expected a list of addresses"),
         ('{"address": "a:1", "labels": {"a-b": "x"}}', "labels: expected the name of a label"),
-        ('{"address": "a:1", "labels": {"a": 1}}', "labels: a: expected a text"),
+        ('{"address": "a:1", "labels": {"a": 1}}', "labels: a: expected a string"),
         ("10.0.0.1:9100", "10.0.0.1:9100 is there already, by /targets/node/a"),
     ],
 )

@@ -177,7 +177,7 @@ def test_a_login_that_can_only_read_gets_the_commands_for_a_group(web, tmp_path_
             "auth enable",
         ):
             assert run_ctl(store.url, *line.split()).returncode == 0
-        assert "no reports, because the login cannot write" in host.adopt("--dry-run")[1]
+        assert "no reports, because the user cannot write" in host.adopt("--dry-run")[1]
         status, script, errors = host.adopt("--group", "web")
         assert (status, host.files) == (3, []) and "no canary" in errors
 

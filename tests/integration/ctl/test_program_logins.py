@@ -130,7 +130,7 @@ def test_a_refused_join_keeps_the_invitation_and_other_logins(admin, invite, fol
     for _ in range(2):
         assert person(JOIN, text).returncode == 0
     other = invite("other")
-    assert "has another login" in person(f"{JOIN} --profile careful", other).stderr
+    assert "has other credentials" in person(f"{JOIN} --profile careful", other).stderr
     assert person(f"{JOIN} --profile careful --force", other).returncode == 0
     assert profiles.load(folder / "careful.json").user == "program-other"
 

@@ -91,7 +91,7 @@ def test_names_stay_readable() -> None:
         ("postgres", "engine: expected one of postgresql, mysql, redis, not 'postgres'", "{}'***'"),
         ("mysql", "engine: expected one of postgresql, mysql, redis, not 'mysql'", "{}'***'"),
         ("unexpected-1", "port: expected a port from 1 to 65535, not 'unexpected-1'", "{}'***'"),
-        ("control1", "expected a text without control characters (is there a line feed at its end?)", "{}"),
+        ("control1", "expected a string without control characters (is there a line feed at its end?)", "{}"),
         (
             "mysql://u:hunter@h/d?ssl-capath=/secret",
             "no 'ssl-capath' in '/secret'",
