@@ -23,12 +23,20 @@ from etcd_fleet.state.values import ValueStore
 
 
 def read_keys_of_group(config: AgentConfig, store: Store, resource: Resource) -> Snapshot:
-    """Read the keys as a new host gets them: what its group has stopped has its last good value."""
+    """Read a resource's keys from the store, leaving out the writes that the host's rollout group holds.
+
+    A key with a held write gets its last good value, as it would on a host that joins the group.
+    """
     return without_held_writes(config, store, resource, read_keys(config, store, resource))
 
 
 def without_held_writes(config: AgentConfig, store: Store, resource: Resource, stored: Snapshot) -> Snapshot:
-    """Return the keys with the last good values of those that the group holds. Raises StoreError."""
+    """Return a copy of the keys ``stored`` in which each key with a held write has its last good value.
+
+    ``stored`` has the resource's keys as read from the store. It is returned unchanged if the host is in no
+    rollout group, if the keys are from the v2 API, or if the user may not read the group's records. Raises
+    StoreError.
+    """
     if not config.rollout.group or is_of_v2(stored):
         return stored
     try:
@@ -42,9 +50,10 @@ def without_held_writes(config: AgentConfig, store: Store, resource: Resource, s
 
 
 def read_last_good_keys(config: AgentConfig, store: Store, resource: Resource) -> Snapshot:
-    """Read the keys with which a new host begins: the last good keys, and the present urgent keys.
+    """Read a resource's keys with the values that they have in the last good state of the host's group.
 
-    Raises EtcdError.
+    Urgent keys have their current values. So have all keys if the group has not completed a
+    rollout yet. Raises EtcdError.
     """
     stored, state = store.read(resource.ranges), _read_log(config, store, resource)
     if not state.log.stable:
@@ -55,7 +64,11 @@ def read_last_good_keys(config: AgentConfig, store: Store, resource: Resource) -
 
 
 def _read_log(config: AgentConfig, store: Store, resource: Resource) -> ResourceState:
-    """Read the resource's log and its bases, without the records of the group's hosts."""
+    """Read the log in which the group's coordinator records the writes to a resource's keys.
+
+    The result also has the revisions that the keys had before the logged writes. The status records of the
+    group's hosts are not read.
+    """
     paths = Paths(config.rollout.prefix, config.rollout.group)
     reads = [ops.get(paths.log(resource.name)), ops.get_prefix(paths.base(resource.name, ""))]
     return Group(paths, chain.from_iterable(read_all(store.client, reads))).resources[resource.name]
@@ -69,7 +82,12 @@ def _with_puts(
     state: ResourceState,
     puts: Revisions,
 ) -> Snapshot:
-    """Return the keys with the puts of these revisions, where 0 is none. A lost put changes nothing."""
+    """Return a copy of the keys ``stored`` in which some keys are set back to earlier values.
+
+    ``puts`` maps each of those keys to the revision that wrote the wanted value, or to 0 to remove the key. A
+    key stays as it is if that value can no longer be found. ``state`` has the group's log of writes, which
+    tells where to look in the store's history.
+    """
     paths, puts = Paths(config.rollout.prefix, config.rollout.group), within(puts, resource.ranges)
     values = ValueStore(store.client, paths, resource.name, config.rollout.last_good_prefix)
     at = [state.log.revision, *(write.revision - 1 for write in state.log.pending)]

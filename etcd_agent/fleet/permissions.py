@@ -62,7 +62,11 @@ def needs(config: AgentConfig) -> Iterator[Need]:
 
 
 def needs_of_coordinator(config: AgentConfig) -> Iterator[Need]:
-    """Yield the permissions that each agent of the group needs for this host, because any may coordinate."""
+    """Yield the store permissions that a group's coordinator needs to roll out this host's resources.
+
+    It must read their keys, and read and write the saved copies of their last good values. Every agent of the
+    group needs these permissions, because any of them may be elected coordinator.
+    """
     staged = (resource for resource in config.resources if resource.rollout.group)
     for top in minimal_ranges(top for resource in staged for top in resource.ranges):
         yield Need(Permission("read", _subtree(top)), f"keys of {config.host_id}")
@@ -70,7 +74,9 @@ def needs_of_coordinator(config: AgentConfig) -> Iterator[Need]:
 
 
 def _copies(config: AgentConfig) -> Iterator[Need]:
-    """Yield the permissions for the copies of the keys that the host reads."""
+    """Yield read and write permissions for the prefixes where the group saves the last good
+    values of this host's keys.
+    """
     rollout = config.rollout
     for resource in config.resources:
         for subtree in subtrees_of(resource) if resource.rollout.group else ():

@@ -99,8 +99,10 @@ def _protection_fields(protection: Protection) -> dict[str, Any]:
 
 
 def _key_use_fields(use: KeyUse) -> dict[str, Any]:
-    """Return the fields of a resource's report by which ``put --wait`` tells whether a written key
-    is used.
+    """Return the fields of a resource's status report that say how its templates have used the keys.
+
+    They give the number of keys, the new keys that no template has read, and whether the v2 API is used.
+    ``put --wait`` reads them to notice that nothing uses a newly written key.
     """
     fields = {"v2": use.is_v2, "unread": list(use.unread)}
     counted = {} if use.key_count is None else {"key_count": use.key_count}
@@ -116,10 +118,10 @@ def _has_key(lease: Lease) -> bool:
 
 
 def reader_of_reports(config: AgentConfig) -> Resource | None:
-    """Return a resource whose keys include the hosts' status reports; None if there is none.
+    """Return one of this host's resources that reads the keys in which hosts report their status, or None.
 
-    A host with such a resource must not write reports, because each would change its files and cause the
-    next.
+    A host with such a resource must not write status reports: each report would change the resource's files,
+    which would cause another report.
     """
     prefix = config.report.prefix
     for resource in config.resources:
@@ -225,9 +227,9 @@ class StoreReporter:
                 self._news.notify()
 
     def used_keys(self, name: str, use: KeyUse) -> None:
-        """Remember which keys the resource ``name`` has used in a pass, for its next report.
+        """Remember which keys the resource ``name`` has just used, to include that in its next status report.
 
-        Call it before passing on the status of that pass.
+        Call it before handing the resource's new status to this reporter.
         """
         self._key_uses[name] = use
 
@@ -432,8 +434,8 @@ class StoreReporter:
         return [kv.key for kv in found if kv.key not in known and kv.key not in foreign]
 
     def _note_twin(self) -> None:
-        """Set ``has_twin`` in the host's report: whether another running agent reports under the
-        same names.
+        """Update ``has_twin`` in this host's status report. It says whether a second running agent, such as
+        one on a cloned machine, is overwriting this agent's reports.
         """
         has_twin = self._twins.is_any_running()
         with self._news:

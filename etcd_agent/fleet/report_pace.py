@@ -107,9 +107,10 @@ class ReportPacer:
             self._owes_files = True
 
     def _count_idle_write(self, now: float) -> None:
-        """Count a write that has changed no file, and decide whether its revision is reported at once.
+        """Count a write to the resource's keys that has changed no file, and decide whether to report the new
+        revision at once.
 
-        Only the first few of a quick series of such writes are.
+        If many such writes come in quick succession, only the first few are reported at once.
         """
         self._idle_writes = self._idle_writes + 1 if now - self._idle_write_at < _ROW_GAP_S else 1
         self._idle_write_at = now

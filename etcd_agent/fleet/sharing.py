@@ -33,8 +33,9 @@ def open_gate(config: AgentConfig, client: Client, wake: Callable[[str], None]) 
 
 
 def _open_reporter(config: AgentConfig, client: Client) -> StoreReporter | None:
-    """Return the object that writes this host's status reports, not yet active; None if the host must not
-    report.
+    """Create the object that writes this host's status reports to the store. It starts out inactive.
+
+    Returns None if reports are turned off, or if one of the host's resources reads the keys of the reports.
     """
     if not config.report.enabled:
         return None
@@ -101,7 +102,9 @@ class Services:
             self._reporter.changed(status)
 
     def used_keys(self, name: str, use: KeyUse) -> None:
-        """Note, for the host's next report to the store, which keys the resource's templates have read."""
+        """Remember which keys the templates of the resource ``name`` have read, for its next status
+        report.
+        """
         if self._reporter is not None:
             self._reporter.used_keys(name, use)
 

@@ -18,7 +18,10 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 def has_missed_renewal(lease: Lease) -> bool:
-    """Whether less than half of the lease is left. A running agent renews it after a third."""
+    """Whether the owner of a lease has missed a renewal, which shows in less than half of the TTL being left.
+
+    A running agent renews its lease each time a third of the TTL has passed.
+    """
     found = lease.time_to_live()
     return found.ttl_s < found.granted_ttl_s // 2
 
@@ -42,9 +45,11 @@ class Twins:
         return {"agent": {"id": self._identity, "lease": str(lease.lease_id)}}
 
     def notice(self, reports: Iterable[KeyValue], own_keys: Collection[bytes]) -> set[bytes]:
-        """Return the keys of those stored ``reports`` that another agent has written which is still running.
+        """Find the status reports that another agent has written, and return their keys if that
+        agent still runs.
 
-        If such a key is among this agent's ``own_keys``, that agent is remembered for ``is_any_running``.
+        ``reports`` were read from the store, and ``own_keys`` are the keys to which this agent writes its
+        reports. An agent that has written one of ``own_keys`` is remembered for ``is_any_running``.
         """
         leases: dict[bytes, int] = {}
         for kv in reports:

@@ -68,7 +68,9 @@ class Question:
 
     @property
     def paths(self) -> Paths:
-        """The names of the keys in which the rollout group named in the request has its records."""
+        """The object that builds the store keys of a rollout group's records, for the group that
+        the request names.
+        """
         return Paths(self.rollout_prefix, self["group"])
 
     @property
@@ -92,9 +94,10 @@ class Question:
         return [each for role in roles for each in users.permissions_of(role)]
 
     def readable(self, prefix: str | bytes) -> list[Span]:
-        """Return the key ranges below a prefix that the user's roles allow reading.
+        """Return the key ranges below a prefix that the user is permitted to read.
 
-        They are worked out from the roles, because each refused read would appear in the audit log.
+        The ranges are computed from the user's roles. Trying to read them instead would put each refused read
+        into the audit log.
         """
         return readable(self._permissions, Span(*prefix_of(prefix)))
 
@@ -105,7 +108,10 @@ class Question:
         return any(each.permits("write") and key in each.span for each in self._permissions)
 
     def read(self, prefix: str | bytes, revision: int = 0) -> Iterator[KeyValue]:
-        """Yield the keys of a prefix that the user may read, all of one revision; 0 is the present."""
+        """Yield the keys and values below a prefix that the user may read, all as of one revision.
+
+        If `revision` is 0, the store's current revision is used.
+        """
         for span in self.readable(prefix):
             key, has_more = span.key, True
             while has_more:

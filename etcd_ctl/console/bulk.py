@@ -25,11 +25,10 @@ from etcd_fleet.protocol.wording import Wording
 
 
 def answer_import(question: Question) -> Document:
-    """Plan the import of an uploaded file: return the transactions that would write its keys, and any
-    warnings.
+    """Plan the import of a file of keys that the user has uploaded in the console. Nothing is written.
 
-    The keys go below the request's `prefix`. If they begin with the directory `source`, that is removed
-    first.
+    Returns the transactions that would write the file's keys below the request's `prefix`, and any warnings.
+    The request's `source` is the key prefix from which the file was exported; it is cut off each key first.
     """
     name, kind, prefix = str(question["name"]), question.fields.get("keys"), bytes_of(question["prefix"])
     if kind not in (None, "whole", "relative"):
@@ -48,10 +47,10 @@ def answer_import(question: Question) -> Document:
 
 
 def _exported_folder(keys: Mapping[bytes, bytes], prefix: bytes) -> bytes:
-    """Guess the directory from which absolute keys were exported, so that they can be imported below
-    `prefix`.
+    """Guess the key prefix from which `keys` were exported, so that an import can replace it with `prefix`.
 
-    It is their common directory if all of them lie outside `prefix`, and otherwise empty.
+    If all keys are absolute and none begins with `prefix`, the guess is their common prefix up to a slash.
+    Otherwise, or if `prefix` does not end with a slash, the result is empty.
     """
     is_elsewhere = all(key.startswith(b"/") and not key.startswith(prefix) for key in keys)
     return folder_of(list(keys)) if is_elsewhere and prefix.endswith(b"/") else b""
@@ -64,10 +63,11 @@ def _relative_to(folder: bytes, keys: Mapping[bytes, bytes], name: str) -> dict[
 
 
 def answer_revert(question: Question) -> Document:
-    """Plan a revert of the request's `revisions`: return its transactions, and the keys that it leaves alone.
+    """Plan a revert of the writes at the request's `revisions`. Nothing is written.
 
-    A key is left alone if it has a lease, or was changed again since. A revert to a stopped value is
-    declined.
+    Returns the transactions that give the keys their earlier values, and the keys that are skipped because
+    they have a lease or were changed again since. Raises Declined if a key would get back a value that was
+    stopped by a rollback or an undo.
     """
     undone, first_writes = _net_changes(question, sorted(map(int, question["revisions"])))
     present = stored(question.client, undone)
@@ -93,11 +93,11 @@ def answer_revert(question: Question) -> Document:
 def _net_changes(
     question: Question, revisions: Sequence[int]
 ) -> tuple[dict[bytes, Event], dict[bytes, Event]]:
-    """Return the combined effect of these revisions on each key that is not internal, as one event per key.
+    """Sum up what the writes at these revisions have done to each key. Internal keys are left out.
 
-    The event is the key's last one, and its `prev_kv` is the key before these revisions. If another write
-    came between them, `prev_kv` is that write, so that a revert keeps it. The second result has the event
-    that has replaced that `prev_kv`.
+    Returns two maps from key to event. The first has the key's last event, with `prev_kv` set to the state
+    that a revert should restore. That is the state before these revisions or, if an unrelated write came
+    between them, the state after that write. The second map has the event that overwrote that state.
     """
     internal = (*PREFIXES, f"{question.agents_prefix}/".encode())
     found: dict[bytes, Event] = {}
@@ -116,9 +116,10 @@ def _net_changes(
 
 
 def _parts(question: Question, changes: Sequence[KeyChange]) -> list[Sequence[KeyChange]]:
-    """Split the changes into batches that each fit into one transaction.
+    """Split key changes into batches that each fit into one transaction.
 
-    If the user may not write all the keys, there is one batch, because it will become a single proposal.
+    If the user may not write all of the keys, the changes stay in one batch, because they will be submitted
+    for approval as a single proposal.
     """
     if not all(question.may_write(each.key) for each in changes):
         return [changes]

@@ -44,9 +44,11 @@ _ORDER = (RolloutPhase.HALTED, RolloutPhase.BLOCKED, RolloutPhase.PAUSED, Rollou
 
 
 def answer_fleet(question: Question) -> Document:
-    """Return the data for the console's fleet page: the hosts, the rollout groups, and what needs attention.
+    """Return the data for the console's fleet page: the hosts, the rollout groups, and the
+    problems that need an operator.
 
-    If the request names a `group`, the groups and situations are limited to that one.
+    If the request names a `group`, the result's `groups` and `situations` (the problems) cover
+    only that group.
     """
     hosts, groups = read_hosts(question), read_groups(question)
     without_records = {host.group for host in hosts} - {"", *(group.paths.group for group in groups)}
@@ -69,9 +71,11 @@ def answer_fleet(question: Question) -> Document:
 
 
 def _further_kinds(group: Group, hosts: Sequence[HostReports]) -> list[str]:
-    """Return which kinds of per-host records must also be read to show this group.
+    """Return the kinds of a rollout group's records that must be read, besides the summary, to
+    display the group.
 
-    "good" is needed if any host is down, and "exposed" if a host holds a slot.
+    The kind "good", which agents of an earlier release have written, is included if any host is down. The
+    kind "exposed", which tells which hosts have tried a change, is included if a host holds a slot.
     """
     wanted = {"good": not all(host.is_alive for host in hosts), "exposed": bool(group.slots)}
     return [kind for kind, is_wanted in wanted.items() if is_wanted]
@@ -172,9 +176,11 @@ def _group(
 
 
 def _state(view: GroupView, total: int, *, is_outdated: bool) -> str:
-    """Return one word for the state of a group on the web page.
+    """Return the word with which the console sums up the state of a rollout group.
 
-    It is a `RolloutPhase`, or if no rollout is open one of "held", "behind", "well" and "unreported".
+    While a rollout or a halt is under way, or hosts are still applying a change, it is a `RolloutPhase`.
+    Otherwise it is "held" if writes are held, "behind" if `is_outdated` is set, "unreported" if `total`, the
+    number of hosts, is 0, and else "well".
     """
     has_open_rollout = any(each.state != RolloutPhase.DONE for each in view.rollouts)
     if any(all_held(view.group)) and not (has_open_rollout or view.group.halt):
@@ -197,9 +203,10 @@ def _incident(record: object, at_s: float) -> Document:
 
 
 def _failures(view: GroupView, told: list[str]) -> Iterator[Document]:
-    """Yield the group's failures on hosts for display, leaving out each error text that is already shown.
+    """Yield the failures on a group's hosts for display in the console, without repeating an error message.
 
-    `told` has the texts shown so far, and these errors are appended to it.
+    `told` lists the texts that the page already shows. A failure whose message is in one of them gets an
+    empty `error`. Each failure's message is appended to `told`.
     """
     for failure in view.failures[:_SHOWN_INCIDENTS]:
         is_told = any(without_errors(text, [failure.error]) != text for text in told)
@@ -208,10 +215,11 @@ def _failures(view: GroupView, told: list[str]) -> Iterator[Document]:
 
 
 def _course(question: Question, view: GroupView, rollout: Progress, own: Sequence[Situation]) -> Document:
-    """Describe a resource's latest rollout for the web page: its progress, its stages, and the actions on
-    offer.
+    """Describe a resource's latest rollout for the console: its progress, its stages, and which actions the
+    user can take.
 
-    `own` has the group's situations, whose error texts are not repeated.
+    `own` lists the problems that the page already shows for this group. Their error messages are cut out of
+    the rollout's `reason`, so that they do not appear twice.
     """
     group, resource = view.group, rollout.resource
     told = [each.cause for each in own if each.rollout == rollout]

@@ -34,8 +34,10 @@ _SITUATIONS = (
 
 
 def finding_documents(found: Iterable[Finding]) -> list[Document]:
-    """Convert findings of `doctor` to dictionaries for the web page, omitting those that it shows as
-    situations.
+    """Convert the findings of `doctor` to dictionaries for the console's web page.
+
+    Findings about failures, held writes, halts and stopped rollouts are omitted, because the page shows those
+    in a list of their own.
     """
     return [
         each._asdict()
@@ -62,7 +64,8 @@ def _seen(fields: Document) -> Seen:
 def answer_health(question: Question) -> Document:
     """Return the data for the console's health page: what `doctor` finds about the cluster and its hosts.
 
-    The request's `members` has what the browser has seen of each member, and `nowS` the browser's time then.
+    The browser has queried the members of the store itself. It sends the results in the request's `members`,
+    and the time of those queries in `nowS`.
     """
     cluster = Cluster(list(map(_seen, question["members"])), question.fields.get("nowS") or time.time())
     hosts = _examine_keys(question, cluster) if cluster.reading else []
@@ -89,8 +92,8 @@ def answer_health(question: Question) -> Document:
 
 
 def _examine_keys(question: Question, cluster: Cluster) -> Sequence[HostReports]:
-    """Fill `cluster` with the alarms, agents and rollout records read from the store. Returns the hosts'
-    reports.
+    """Read the alarms, the hosts' status reports and the rollout records from the store, and put them into
+    `cluster` for `doctor` to judge. Returns the hosts' reports.
     """
     client, hosts = question.client, read_hosts(question)
     cluster.alarms = call(client, "Alarm", {"action": "GET"})["alarms"]

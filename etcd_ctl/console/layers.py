@@ -36,10 +36,12 @@ def _host_and_labels(labels: Labels) -> tuple[str, Labels]:
 
 
 def _prefixes(layer: str, labels: Labels) -> list[bytes]:
-    """Return the key prefixes that a layer's pattern stands for, with its placeholders filled in from
-    `labels`.
+    """Fill in the placeholders of a key prefix pattern, such as "/app/%{env}", and return the
+    resulting prefixes.
 
-    There can be several spellings, of which the later one wins. There is none if a placeholder has no value.
+    `layer` is the pattern, and `labels` maps each placeholder to its value. If percent-encoding changes a
+    value, there are two prefixes: the encoded one, and then the plain one, whose keys take precedence. The
+    list is empty if a placeholder has no value.
     """
     if not all(map(labels.get, _placeholders(layer))):
         return []
@@ -47,11 +49,12 @@ def _prefixes(layer: str, labels: Labels) -> list[bytes]:
 
 
 def answer_layers(question: Question) -> Document:
-    """Return a table of the value that each key has in each environment, after merging the request's
-    `layers`.
+    """Return a table with the effective value of each key in each environment, such as staging
+    and production.
 
-    A layer is a key prefix that may have placeholders. There is a column for each value of the first
-    placeholder: those in `names`, or else all for which the store has keys.
+    The request's `layers` are key prefixes that may contain placeholders, such as "/app/%{env}". Keys of a
+    later prefix override those of an earlier one. The table has a column for each value of the first
+    placeholder. Those values are the request's `names`, or else all for which the store has keys.
     """
     layers, names = ([key_text(bytes_of(each)) for each in question[field]] for field in ("layers", "names"))
     labels = {
@@ -76,9 +79,10 @@ def answer_layers(question: Question) -> Document:
 
 
 def _environments(question: Question, layer: str, placeholder: str, labels: Labels) -> Iterator[str]:
-    """Yield the values of a placeholder in the prefix pattern `layer` for which the store has keys.
+    """Yield the values of `placeholder` for which the store has keys below the prefix pattern `layer`.
 
-    These are typically the names of environments. It reads only one key of each directory.
+    For "/app/%{env}" they may be "staging" and "production". `labels` has the values of the other
+    placeholders. Only one key is read for each value.
     """
     found = next((each for each in PLACEHOLDER.finditer(layer) if each[0] == placeholder), None)
     if found is None:
@@ -101,10 +105,11 @@ def _environments(question: Question, layer: str, placeholder: str, labels: Labe
 
 
 def _table(question: Question, spelled: Mapping[str, Sequence[Sequence[bytes]]]) -> Document:
-    """Read the keys of all layers at one revision, and return the table of their values by environment.
+    """Read the keys at one revision, and return the table of their effective values in each environment.
 
-    `spelled` has each column's layers, each as the spellings of its prefix. A column is reported as denied if
-    it has a layer of which the user may read no spelling.
+    `spelled` maps each environment to its layers: key prefixes, of which a later one overrides an earlier
+    one. Each layer is a list of the alternative spellings of its prefix. If the user may read no spelling of
+    some layer, the environment is listed under `denied` and gets no column.
     """
     known = list(dict.fromkeys(each for layers in spelled.values() for layer in layers for each in layer))
     readable = [each for each in known if question.readable(each) == [Span(*prefix_of(each))]]
@@ -135,8 +140,11 @@ def _table(question: Question, spelled: Mapping[str, Sequence[Sequence[bytes]]])
 def _rows(
     columns: Sequence[Sequence[bytes]], kvs: Mapping[bytes, Sequence[KeyValue]], secrets: Secrets
 ) -> Iterator[Document]:
-    """Yield a table row for each key: its effective value in each column, and the layer that the value comes
-    from.
+    """Yield a table row for each key, with its effective value in each column and the prefix that
+    supplies it.
+
+    `columns` has the key prefixes of each column, of which a later one overrides an earlier one. `kvs` has
+    the stored keys of each prefix. A value that contains `secrets` also comes in a masked form.
     """
     resolved = [
         {kv.key.removeprefix(layer): (layer, kv.value) for layer in column for kv in kvs[layer]}

@@ -13,10 +13,11 @@ from etcd_ctl.console.asking import Document, Question, bytes_of
 
 
 def is_file_of_keys(key: bytes, value: bytes) -> bool:
-    """Whether a value counts as a private key because of its file name, and not by PEM text, as a key in DER
-    does.
+    """Whether a value is taken for a cryptographic private key only because of the file name in
+    its store key.
 
-    Such a value is masked as a whole, as in the diff of `apply --files`.
+    That is the case for a binary (DER) key file, which has no PEM text to recognize it by. Such a value is
+    masked as a whole, as in the diff of `apply --files`.
     """
     return (
         bool(value) and has_plain_private_key(key.decode("latin-1"), value) and not has_pem_private_key(value)
@@ -24,11 +25,11 @@ def is_file_of_keys(key: bytes, value: bytes) -> bool:
 
 
 def answer_mask(question: Question) -> list[Document]:
-    """For each key and value in the request's `values`, return which byte ranges are secret and must be
-    masked.
+    """For each key and value in the request's `values`, return the byte ranges that are secret
+    and must be masked.
 
-    It also says whether the value is sealed. The request's `declarations` of secrets, which are not stored
-    yet, count too.
+    Each result also says whether the value is sealed (encrypted). Which keys are secret is declared in the
+    store; the request's `declarations` can add such declarations that are not written yet.
     """
     planned = {bytes_of(key): b64decode(value) for key, value in question.fields.get("declarations", ())}
     secrets = read_secrets(question.client).including(planned).with_undeclared()
@@ -44,9 +45,10 @@ def answer_mask(question: Question) -> list[Document]:
 
 
 def _seal(key: bytes, value: bytes) -> Document:
-    """Return {"isSealed": True} for a value that is properly sealed for this key, or {"badSeal": reason}.
+    """Check a sealed (encrypted) value, and return the result as fields for the web page.
 
-    A value without sealed text gives an empty dictionary.
+    The result is {"isSealed": True} if the value is well-formed and sealed for this key, {"badSeal": reason}
+    if it is not, and empty for a value without any sealed text.
     """
     if not has_sealed_text(value):
         return {}

@@ -39,7 +39,9 @@ def _summary(proposal: Proposal, proposer: Proposer) -> Document:
 
 
 def answer_proposals(question: Question) -> Document:
-    """List the oldest open proposals that the user may read."""
+    """List the oldest proposals (key changes that await approval) that the user may read, and
+    count all open ones.
+    """
     library = _library(question)
     found, total = library.open() if question.readable(stored_prefix(b"/")) else ([], 0)
     keys = {each.key for proposal in found for each in proposal.changes if question.may_read(each.key)}
@@ -54,8 +56,9 @@ def answer_proposals(question: Question) -> Document:
 
 
 def _guard(question: Question, review: Review) -> bool:
-    """Run the safety checks on a proposal, and raise Refused if they object. Returns whether it reverts one
-    change.
+    """Run the safety checks for writes on a proposal's key changes, and raise Refused if a check fails.
+
+    Returns whether the proposal does nothing but revert one earlier write.
     """
     is_restore = is_revert_of_one_change(question.client, review.proposal)
     guard_changes(question, review.changes, is_restore=is_restore)
@@ -85,7 +88,12 @@ def answer_proposal(question: Question) -> Document:
 
 
 def answer_propose(question: Question) -> str:
-    """Open a proposal of the `changes` unless the same one is open, and return its number."""
+    """Submit the request's key `changes` as a proposal for someone to approve, and return the
+    proposal's number.
+
+    If the same proposal is already open, its number is returned. Raises KeysChanged if one of the keys was
+    written after the web page read it.
+    """
     changes = guarded(question)
     present = changeset.stored(question.client, (each.key for each in changes))
     revisions = {key: kv.mod_revision for key, kv in present.items()}
@@ -95,9 +103,9 @@ def answer_propose(question: Question) -> str:
 
 
 def answer_close(question: Question) -> None:
-    """Approve, reject or withdraw the proposal `number`, as the request's `verb` says.
+    """Approve, reject or withdraw the proposal with the request's `number`, as the request's `verb` says.
 
-    The number identifies the content, so this acts on exactly what the user has seen.
+    A proposal's content cannot change under the same number, so this acts on exactly what the user has seen.
     """
     library, comment = _library(question), question["comment"]
     proposal = library.get(int(question["number"]))

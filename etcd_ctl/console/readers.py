@@ -20,8 +20,10 @@ ReadAt = int | str
 
 
 def answer_readers(question: Question) -> list[Document]:
-    """Return each resource on each host that reads the request's `key`, with its state and which value it
-    runs.
+    """List the resources on all hosts that read the request's `key`.
+
+    Each entry names the host and the resource, and gives the resource's state and the revision whose value of
+    the key is in use there.
     """
     key = key_text(bytes_of(question["key"]))
     readers = [
@@ -47,11 +49,12 @@ def answer_readers(question: Question) -> list[Document]:
 
 
 def _read_at(key: str, report: ResourceReport, recorded: ReadAt | None) -> ReadAt:
-    """Return the revision at which a host has read the value of `key` that it runs, or "changing", "held" or
-    "unknown".
+    """Tell which value of `key` a host is using, as a revision at which the store had that value.
 
-    `recorded` is the answer from the group's records. It is preferred, because after an undo or a rollback
-    the host's report has the revision that failed.
+    Returns "changing" instead while the host applies a change, "held" if a write to the key is held, and
+    "unknown" if there is no way to tell. `report` is the host's status report for the resource. `recorded` is
+    the same answer derived from the rollout group's records, if any. It is preferred, because after an undo
+    or a rollback `report` names the revision that failed.
     """
     state, revision = report.get("state"), report.get("revision")
     if state == State.APPLYING:
@@ -83,7 +86,11 @@ def _by_records(key: str, group: Group) -> Iterator[tuple[tuple[str, str], ReadA
 
 
 def _by_log(key: str, state: ResourceState, member: str, subtree_id: str) -> int:
-    """Return a revision at which the store had the value of `key` that a member runs; 0 if none is known."""
+    """Tell from a rollout group's log of writes which value of `key` an agent is using.
+
+    Returns a revision at which the store had that value, or 0 if none is known. `member` is the agent's ID in
+    the group, and `subtree_id` identifies the key prefix through which the agent reads `key`.
+    """
     status, subtree = state.statuses[member], subtree_of(subtree_id)
     if not status.running or status.is_v2:
         return 0
@@ -97,10 +104,10 @@ def _by_log(key: str, state: ResourceState, member: str, subtree_id: str) -> int
 
 
 def answer_effects(question: Question) -> Document:
-    """Return what a write to the request's `keys` would affect: the groups that read them, and other stopped
-    keys.
+    """Tell the web page what a write to the request's `keys` would affect.
 
-    The latter, in `returning`, are those whose stopped values would be sent out again with the write.
+    In the result, `groups` names the rollout groups that read these keys. `returning` lists the other keys
+    that have a waiting write in the same parts, such as the same upstream. Stopped writes are not listed.
     """
     written = [key_text(bytes_of(key)) for key in question["keys"]]
     roots = {

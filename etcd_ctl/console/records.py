@@ -44,16 +44,18 @@ def read_records(question: Question, paths: Paths, kinds: Iterable[str]) -> list
 
 
 def group_paths(question: Question) -> list[Paths]:
-    """Return the key names of each rollout group whose records the user may read."""
+    """Find the rollout groups whose records the user may read. Returns for each the `Paths` that
+    builds its keys.
+    """
     prefix = question.rollout_prefix
     return groups_in(question.client, prefix, question.readable(f"{prefix}/"))
 
 
 def read_groups(question: Question, *further_kinds: str) -> list[Group]:
-    """Read the rollout groups that the user may see, with their summary records and those of `further_kinds`.
+    """Read the rollout groups that the user may see, with only the records that sum up each group's state.
 
-    The large per-host records are left out by default, because they are too slow for each refresh of the
-    page.
+    `further_kinds` names more kinds of records to read, such as "exposed". The large per-host records are
+    left out by default, because reading them at each refresh of the web page would be too slow.
     """
     kinds = (*_SUMMARY, "state", *further_kinds)
     groups = [Group(paths, read_records(question, paths, kinds)) for paths in group_paths(question)]
@@ -64,17 +66,21 @@ def read_groups(question: Question, *further_kinds: str) -> list[Group]:
 
 
 def part_names(names: Iterable[str]) -> list[str]:
-    """Return the distinct names of parts, such as upstreams, for a title. A resource's single part is left
-    out.
+    """Return the names of a resource's parts, such as upstreams, as they appear in a heading,
+    without duplicates.
+
+    The name that stands for a whole, undivided resource is left out.
     """
     own = (name for name in dict.fromkeys(names) if name != SINGLE_PART)
     return [Wording.OTHER_KEYS() if name == OTHER_KEYS else name for name in own]
 
 
 def with_authors(question: Question, changes: Sequence[Change]) -> list[Change]:
-    """Return the writes, with missing authors and notes filled in from the store's history.
+    """Return the writes `changes`, with the author and the author's note looked up in the store's history
+    where both are missing.
 
-    The group's coordinator may lack the permission to read them, while this user has it.
+    They are missing if the group's coordinator, which has recorded the writes, may not read that history. The
+    console's user may have the permission.
     """
     wanted = [
         (each.keys[0], each.revision)

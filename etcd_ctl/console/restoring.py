@@ -31,11 +31,12 @@ from etcd_fleet.state.group import Group
 
 
 def answer_restore(question: Question) -> Document:
-    """Return the key changes that `rollout undo --keys` would make, grouped so that the user can choose among
-    them.
+    """Plan the key changes that would put the keys of a stopped rollout back to their last good values.
 
-    Each of the `choices` has the keys that the same writes have changed. `along` has the keys that belong to
-    no write, such as a trigger, and go with any choice. The request's `only` limits the keys.
+    These are the changes of `rollout undo --keys`, grouped so that the user can pick some. Each entry of the
+    result's `choices` has the keys that were changed by the same writes. `along` has the remaining keys, such
+    as a trigger, which are written whatever the user picks. If the request has `only`, just the keys in that
+    list are considered.
     """
     group = read_group(question.client, question.paths)
     writes, changes = _plan(question, group, question["resource"], question["number"])
@@ -64,10 +65,10 @@ def answer_restore(question: Question) -> Document:
 def _plan(
     question: Question, group: Group, resource: str, number: int
 ) -> tuple[Sequence[Change], list[KeyChange]]:
-    """Return the writes that a stopped rollout keeps back, and the key changes that restore the last good
-    values.
+    """Return the writes of a stopped rollout, and the key changes that would restore the last good values.
 
-    Raises NotApplicable if that rollout keeps nothing back any more.
+    `number` is the rollout's number among those of `resource`. Raises NotApplicable if that rollout has ended
+    and none of its writes is held any more.
     """
     if held := held_by(group, resource, number):
         writes = merge_changes(change for part in held for change in part.changes)
@@ -81,9 +82,10 @@ def _plan(
 
 
 def answer_diff(question: Question) -> list[KeyChange]:
-    """Return the differences between the last good values and those of a resource's latest rollout.
+    """Return the keys that the latest rollout of the request's `resource` changes, each with its last good
+    value and its value in that rollout.
 
-    Later writes to the store do not affect them.
+    Writes that came after those of the rollout do not affect the result.
     """
     group, resource = read_group(question.client, question.paths), question["resource"]
     state = group.resources[resource]

@@ -20,8 +20,9 @@ WAITING = (State.PENDING, State.WAITING_SLOT)
 
 
 def read_returned(question: Question, groups: Iterable[Group]) -> Returned:
-    """Find the hosts that an undo keeps at the last good values. Returns their revision by (host,
-    resource).
+    """Find the hosts in these groups that run the last good values because an undo is in force.
+
+    Returns a map from (host, resource) to the revision of the values that the host runs.
     """
     returned, kinds = {}, ("member", "position", "exposed", "log", "base")
     for summary in groups:
@@ -37,8 +38,10 @@ def read_returned(question: Question, groups: Iterable[Group]) -> Returned:
 
 
 def is_returned(host: HostReports, resource: str, returned: Returned) -> bool:
-    """Whether an undo has taken the host's resource back to the last good values, and its report merely says
-    it waits or holds writes.
+    """Whether a host's resource looks out of order only because an undo keeps it at the last good values.
+
+    Its status report then says that it waits or that writes are held, but shows no other fault. `returned` is
+    the result of `read_returned`.
     """
     report = host.resources[resource]
     is_in_order = report.get("state") in WAITING or is_well({**report, "held": None})
@@ -46,8 +49,10 @@ def is_returned(host: HostReports, resource: str, returned: Returned) -> bool:
 
 
 def is_behind(host: HostReports, returned: Returned) -> bool:
-    """Whether a host is down or has a resource that is not in order, ignoring resources that wait after an
-    undo.
+    """Whether a host is down, or has a resource that is not up to date and healthy.
+
+    A resource does not count if it is merely kept at the last good values by an undo. `returned` is the
+    result of `read_returned`, which finds those resources.
     """
     others = {name: each for name, each in host.resources.items() if not is_returned(host, name, returned)}
     return not HostReports(host.name, host.about, others).well

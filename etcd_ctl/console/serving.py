@@ -61,7 +61,7 @@ class _Pipe:
         return Answer(fields["status"], body)
 
     def close(self) -> None:
-        """Do nothing: the pipe outlasts the client."""
+        """Do nothing. The pipe to the parent process must stay open for the clients of later requests."""
 
 
 def answerer(name: str) -> Callable[[Question], object]:
@@ -107,7 +107,11 @@ def _respond(name: str, body: bytes) -> tuple[int, object]:
 
 
 def main() -> None:
-    """Read the console's requests from standard input and answer each, until the member closes the pipe."""
+    """Run the child process that answers the console's requests for a member of the store.
+
+    It limits its own memory and time, reads each request from standard input, and writes the answer to
+    standard output. It ends when the member closes the pipe.
+    """
     with suppress(OSError):  # The filter of system calls in the systemd unit forbids it.
         os.nice(5)
     resource.setrlimit(resource.RLIMIT_AS, (_MEMORY_BYTES, _MEMORY_BYTES))

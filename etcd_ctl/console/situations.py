@@ -67,8 +67,9 @@ def situations_of(groups: Iterable[Group], hosts: Iterable[HostReports]) -> list
 
 
 def without_errors(text: str, errors: Iterable[str]) -> str:
-    """Remove these error messages from `text`, where they stand at its start or after a colon, to avoid
-    repeats.
+    """Return `text` with the messages in `errors` cut out, so that the console does not show an error twice.
+
+    A message is only cut out where it stands at the start of `text` or after a colon.
     """
     for error in filter(None, errors):
         start = f": {text}".find(f": {error[:_ERROR_START]}")
@@ -110,8 +111,10 @@ def _of_group(group: Group) -> Iterator[Situation]:
 
 
 def _writes_of(rollout: Progress) -> Sequence[Change]:
-    """Return the writes of a rollout. An earlier release's record lists none, so one is made from its keys
-    and author.
+    """Return the writes that a rollout carries.
+
+    A rollout that an earlier release of the agent has recorded has no list of writes. For such a rollout, one
+    write is made up from the recorded keys, author and note.
     """
     if rollout.changes or not rollout.keys:
         return rollout.changes
@@ -123,8 +126,10 @@ def _editing(changes: Sequence[Change]) -> Remedy | None:
 
 
 def _advised(group: Group, rollout: Progress) -> Remedy | None:
-    """Return the console button for the command that the coordinator recommends for a rollout; None if there
-    is none.
+    """Return the console button that does the same as the command which the coordinator
+    recommends for a rollout.
+
+    Returns None if no command is recommended, or if no button matches it.
     """
     name, number = group.paths.group, rollout.number
     undo, promote = (command_for(verb, name, rollout.resource, number) for verb in ("undo", "promote"))
@@ -172,9 +177,10 @@ def _of_rollout(group: Group, rollout: Progress) -> Situation:
 
 
 def _of_held_parts(group: Group, resource: str, parts: Sequence[HeldPart]) -> Situation:
-    """Return one entry for the console that describes these held parts of a resource, with the suggested fix.
+    """Describe held parts of a resource, such as upstreams, as one problem for the console, with
+    a suggested fix.
 
-    The same writes must have changed all of the parts, so that their keys can be put back together.
+    All ``parts`` must be held because of the same writes, so that one action can put all their keys back.
     """
     first = parts[0]
     old_value_fails = any(part.old_value_fails or part.is_old_target_dead for part in parts)
@@ -201,9 +207,10 @@ def _of_held_parts(group: Group, resource: str, parts: Sequence[HeldPart]) -> Si
 def _of_report(
     host: str, resource: str, report: ResourceReport, known: Sequence[Situation]
 ) -> Iterator[Situation]:
-    """Yield the problems in one host's report about a resource: a failure, and each held part.
+    """Yield the problems that a host's status report shows for one resource: a failure, and each
+    part with held writes.
 
-    Those that the `known` problems of its group already cover are skipped.
+    `known` lists the problems already found for that resource in the host's group. These are not repeated.
     """
     state, error = str(report.get("state")), str(report.get("error") or "")
 

@@ -38,11 +38,14 @@ def answer_earlier(question: Question) -> list[Document]:
 
 
 def answer_review(question: Question) -> Document:
-    """Return the rollouts that a promotion would affect, and their authors other than the user, for
-    confirmation.
+    """Return what the user must confirm before promoting or undoing a rollout of the request's `resource`.
 
-    If the request has `first`, it is about an undo back to before that rollout instead. The page passes the
-    returned `latest` numbers to the action, which is refused if a newer rollout has begun.
+    The result lists the affected rollouts, and the other users who wrote their changes. If the request has
+    the rollout number `first`, the action is an undo of that rollout and the later ones. Otherwise it is a
+    promotion, which moves the latest rollout on to more hosts.
+
+    The result's `latest` has the number of each resource's newest rollout. The web page sends it back with
+    the action, which is refused if another rollout has begun in between.
     """
     group, resource = _reviewed_group(question), question["resource"]
     rollouts = [group.resources[resource].progress]
@@ -75,10 +78,12 @@ def answer_undo(question: Question) -> None:
 
 
 def _reviewed_group(question: Question, resource: str | None = None) -> Group:
-    """Read the group's records, and make sure that the user's action can be carried out as it was shown.
+    """Read a rollout group's records, and verify that no rollout has begun since the user
+    confirmed an action.
 
-    Raises Declined if a newer rollout has begun than those in the request's `latest`, and NotApplicable if
-    the group waits for old agents to be upgraded.
+    The request's `latest` has the number of each resource's newest rollout at the time of the confirmation.
+    Raises Declined if a number has changed, and NotApplicable if the group waits for agents of an earlier
+    release to be upgraded.
     """
     group = read_group(question.client, question.paths, resource)
     old_agents.check_is_upgraded(group, "etcd-pyctl")

@@ -16,15 +16,19 @@ from etcd_fleet.protocol.entries import key_text
 
 
 def guard_changes(question: Question, changes: Sequence[KeyChange], *, is_restore: bool = False) -> None:
-    """Run the safety checks on the changes, and raise Refused if they object. The console cannot override
-    them.
+    """Run the safety checks for writes, such as the one against mass deletion, and raise Refused
+    if one fails.
+
+    `is_restore` says that the changes only put earlier values back. The console cannot override a check.
     """
     guard(question.client, question.report_prefix, Write(changes, is_restore=is_restore))
 
 
 def permits_of(question: Question, changes: Sequence[KeyChange], *, is_restore: bool) -> list[KeyChange]:
-    """Return the permit keys to write with the changes, which tell the hosts that their deletions are
-    intended.
+    """Return the marker keys ("permits") that tell the hosts that the deletions among `changes` are intended.
+
+    They must be written in the same transaction, because hosts otherwise refuse a change that deletes most of
+    their keys. `is_restore` says that the changes only put earlier values back.
     """
     return permits(question.client, question.report_prefix, Write(changes, is_restore=is_restore))
 
@@ -34,10 +38,9 @@ def _is_restore(question: Question) -> bool:
 
 
 def guarded(question: Question) -> list[KeyChange]:
-    """Return the request's changes with their old values read from the store, after running the safety
-    checks.
+    """Return the key changes in the request, with each key's old value read from the store.
 
-    Raises Refused if those object.
+    It also runs the safety checks for writes on the changes, and raises Refused if a check fails.
     """
     changes = question.changes
     present = changeset.stored(question.client, (each.key for each in changes if question.may_read(each.key)))
@@ -49,8 +52,8 @@ def guarded(question: Question) -> list[KeyChange]:
 
 
 def answer_check(question: Question) -> None:
-    """Run the safety checks on the request's `changes` without writing them. Raises Refused if they
-    object.
+    """Run the safety checks for writes on the request's `changes`, and raise Refused if one
+    fails. Nothing is written.
     """
     guarded(question)
 
@@ -73,10 +76,11 @@ def answer_write(question: Question) -> str:
 
 
 def answer_plan(question: Question) -> Document:
-    """Prepare a preview of what the request's `changes` would do to the hosts' files.
+    """Prepare the message with which the web page asks hosts what some key `changes` would do to their files.
 
-    Returns the request that the page must write for the hosts, the directories to write it to, the hosts that
-    should answer, and those that read the keys but cannot.
+    Nothing is written here. The result has the message (`request`), the key prefixes below which the page
+    must put it (`folders`), the hosts that should answer (`asked`), and the hosts that read the changed keys
+    but cannot be asked (`unable`).
     """
     values = {key_text(each.key): each.value for each in guarded(question)}
     hosts = read_hosts(question)

@@ -110,7 +110,12 @@ class FilesApply:
             return bool(changes or last_apply.staying or is_edited)
 
     def _report_changes_by_hand(self, client: Client, present: Mapping[bytes, KeyValue]) -> bool:
-        """Name what was edited or added on the folder's hosts, and return whether anything was."""
+        """Print which files people have edited or added by hand on the running hosts that read
+        the applied prefix.
+
+        Returns whether there are any. The hosts' status reports tell them; with --check, the hosts are asked
+        to look now. ``present`` has the keys that are in the store.
+        """
         from etcd_ctl.fleet.check import look_on_hosts
         from etcd_fleet.protocol.reports import changes_by_hand, hosts_of, roots_read
         from etcd_fleet.protocol.subtrees import overlap
@@ -152,9 +157,12 @@ class FilesApply:
         return files
 
     def _list_of_executables(self, client: Client, files: Files) -> dict[bytes, bytes]:
-        """Return the key that names the executable files; nothing if the folder has never had one.
+        """Return ``{key: value}`` for the special key that tells the hosts which of the applied
+        files are executable.
 
-        Without that key the hosts keep their modes, so it stays when it becomes empty.
+        The result is empty if no file is executable and the store has no such key yet, if a single file is
+        applied, or if that key is excluded. Once the key exists, it is kept even with an empty list, because
+        without it the hosts would leave the modes of their files as they are.
         """
         key, before = self.selection.prefix + EXECUTABLE.encode(), None
         if not self.path.is_dir() or self._is_excluded(EXECUTABLE):
@@ -167,7 +175,11 @@ class FilesApply:
 
 
 def _refuse_too_many_new(client: Client, prefix: bytes, files: int) -> None:
-    """Raise Failure if the number of files alone shows that the commit is too large. Comparing takes long."""
+    """Raise Failure if there are so many more files than keys below ``prefix`` that the new keys cannot fit
+    into one transaction.
+
+    ``files`` is the number of files to apply. Counting spares the slow comparison of each file with its key.
+    """
     if files > MAX_CHANGES:
         with suppress(PermissionDenied):  # The user needs no more than the keys of the files.
             if (new := files - client.get_prefix(prefix, count_only=True).count) > MAX_CHANGES:
@@ -176,7 +188,12 @@ def _refuse_too_many_new(client: Client, prefix: bytes, files: int) -> None:
 
 
 def _moved_to(skipped: Iterable[Path], changes: Iterable[KeyChange]) -> dict[bytes, str]:
-    """Return for each deleted key the skipped file that has its value, as after a rename to `.bak`."""
+    """Find keys that would be deleted only because their file was renamed to one that `apply`
+    skips, such as `*.bak`.
+
+    Returns a map from each key that ``changes`` deletes to the path of a ``skipped`` file whose content
+    equals the key's old value.
+    """
     deleted = {each.key: each.old_value for each in changes if each.value is None and each.old_value}
     sizes = set(map(len, deleted.values()))
     copies = {it.read_bytes(): it for it in skipped if it.is_file() and it.stat().st_size in sizes}
@@ -184,7 +201,11 @@ def _moved_to(skipped: Iterable[Path], changes: Iterable[KeyChange]) -> dict[byt
 
 
 def _warn_of_private_keys(changes: Iterable[KeyChange]) -> None:
-    """Name the private keys that the guard lets pass: those without a key pair, and the uncertain ones."""
+    """Print a warning for each new value that has, or may have, a private key that is not sealed (encrypted).
+
+    The safety checks do not refuse such a value if there is no key pair to seal it with, or if it is not
+    certain to be a private key.
+    """
     for change in changes:
         if change.value and has_plain_private_key(name := printable(change.key), change.value):
             verb = "has" if has_pem_private_key(change.value) else "may have"

@@ -26,7 +26,10 @@ def hash_of(name: bytes) -> str:
 
 
 def _fingerprint(key: bytes, value: bytes | None) -> str:
-    """Return 16 bits of a hash of the value. For a sealed value, the start of its key pair's ID follows."""
+    """Return a 16-bit hash of a key and its value, or a fixed marker if the value is None.
+
+    For a sealed (encrypted) value, a slash and the start of the ID of its encryption key pair are appended.
+    """
     if value is None:
         return _ABSENT
     sealed = LINE.fullmatch(value.strip())
@@ -69,7 +72,9 @@ class Record:
 
     @classmethod
     def parse(cls, text: bytes) -> Record:
-        """Return a stored record; an empty one if it is damaged."""
+        """Decode the JSON record that `apply` has left in the store. Returns an empty record if
+        it is damaged.
+        """
         with suppress(ValueError, RecursionError):
             match document := json.loads(text):
                 case {"revision": int(revision), "keys": str(keys)}:
@@ -152,11 +157,13 @@ class Record:
         return not is_as_applied and bool(self.is_changed_by_others(change))
 
     def lineage_before(self, lineage: Sequence[str], times: tuple[int, ...]) -> Sequence[str]:
-        """Return the IDs of the commits that are known to be applied already, to detect the apply of an older
-        one.
+        """Return the IDs of the git commits that `apply` must regard as no newer than the last
+        applied commit.
 
-        These are the recorded commit and its ancestors. A shallow clone may show no relation to them. Its
-        commit, ``lineage[0]``, is then added if its ``times`` are earlier than those of the recorded commit.
+        These are the last applied commit and its ancestors. ``lineage`` has the ID of the commit that is
+        being applied and those of its known ancestors, and ``times`` has its timestamps. In a shallow clone,
+        ``lineage`` may lack the last applied commit. ``lineage[0]`` is then included if its timestamps are
+        the earlier ones.
         """
         return (
             (*self.commits, lineage[0])
@@ -165,9 +172,12 @@ class Record:
         )
 
     def is_order_unknown(self, lineage: Sequence[str], times: tuple[int, ...]) -> bool:
-        """Whether it is impossible to tell if a shallow clone's commit is newer than the last applied commit.
+        """Whether it is impossible to tell if the git commit being applied is newer than the last
+        applied one.
 
-        That is so if the known ancestors (``lineage``) show no relation, and both have the same timestamps.
+        That happens in a shallow clone if the last applied commit is not among the known ancestors, and the
+        timestamps of both commits are equal. ``lineage`` has the IDs of the new commit and its known
+        ancestors, and ``times`` its timestamps.
         """
         return self._is_unrelated(lineage) and times == self.times
 
@@ -175,20 +185,22 @@ class Record:
         return bool(self.commits) and self.commits[0] not in lineage
 
     def lineage_after(self, lineage: Sequence[str], most: int) -> tuple[str, ...]:
-        """Return the commit IDs to record for this apply: ``lineage``, then older recorded ones, up to
-        ``most``.
+        """Return the git commit IDs to save in the record of this apply, newest first and at most ``most``.
 
-        ``lineage`` is the new commit with its known ancestors, of which a shallow clone has few. The recorded
-        IDs are added only if the last applied commit is among them, or if ``lineage`` is empty.
+        ``lineage`` has the IDs of the commit being applied and of its known ancestors, of which a shallow
+        clone has few. The IDs from the previous record are appended if ``lineage`` contains the last applied
+        commit, or is empty.
         """
         earlier = self.commits if not lineage or (self.commits and self.commits[0] in lineage) else ()
         return tuple(dict.fromkeys((*lineage, *earlier)))[:most]
 
 
 def fingerprints(files: Mapping[bytes, bytes | None], proposed: Iterable[KeyChange] = ()) -> dict[str, str]:
-    """Return a map from the hash of each key to a short hash of its value in the files, for `Record.values`.
+    """Return what `apply` records about its input files: a map from the hash of each key to a
+    hash of its value.
 
-    A change that is only ``proposed`` gets "OLD>NEW" with both hashes, because it may never be approved.
+    ``proposed`` has changes that were submitted for approval instead of being written. Their keys get both
+    hashes, as "OLD>NEW", because the store may end up with either value.
     """
     values = {hash_of(key): _fingerprint(key, value) for key, value in files.items()}
     for each in proposed:

@@ -26,10 +26,12 @@ _FIRST_PROBE_BYTES = 4 << 20
 
 
 def require_one_transaction(client: Client, changes: Sequence[KeyChange], remedy: str) -> None:
-    """Raise Failure if the changes do not fit into one transaction. ``remedy`` is the advice in its message.
+    """Raise Failure if the changes do not fit into one transaction. ``remedy`` is advice for the
+    error message.
 
-    The store does not tell its size limit, so this tries requests of growing size, which write nothing. That
-    takes less memory than building the whole request first. Call it before a diff is made.
+    The store does not tell its size limit, so this sends test requests of growing size, which write nothing.
+    That takes less memory than building the full transaction first. Call it before computing a diff of the
+    changes.
     """
     if len(changes) > MAX_CHANGES:
         raise too_large(changes, remedy)
@@ -66,7 +68,9 @@ def fits_one_request(client: Client, key: bytes, size_bytes: int) -> bool:
 
 
 def too_large(changes: Sequence[KeyChange], remedy: str) -> Failure:
-    """Return the error for changes that need several transactions."""
+    """Return the error that says that the changes do not fit into one transaction. It ends with
+    the advice ``remedy``.
+    """
     return Failure(
         f"these {len(changes)} changes do not fit into one transaction, so hosts could get only some of "
         f"them; nothing was changed. {remedy}"

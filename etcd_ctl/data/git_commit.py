@@ -48,12 +48,15 @@ class Commit:
         return self.lineage[0]
 
     def overrides(self, applied: Sequence[str]) -> frozenset[Override]:
-        """Return the options for overriding safety checks that are given in the messages of newly applied
-        commits.
+        """Return the options that override safety checks of `apply`, as given in the messages of
+        the new commits.
 
-        ``applied`` has the IDs of the last applied commit and its ancestors. If the clone has none of them,
-        only this commit and those that it merges are read. A mistyped line in the latter raises Failure. One
-        in an earlier commit does not, because a merged message cannot be fixed.
+        ``applied`` has the IDs of the last applied commit and its ancestors; the commits after those are new.
+        If the clone has none of ``applied``, only the checked-out commit and the commits that it merges are
+        read.
+
+        A mistyped option raises Failure if it is in the checked-out commit or in one that it merges. In an
+        earlier commit it is ignored, because that message can no longer be corrected.
         """
         known = set(applied).intersection(self.lineage) if self.id not in applied else ()
         try:
@@ -79,10 +82,10 @@ def _words(text: str) -> list[str]:
 
 
 def _refuse_mistyped(line: str) -> None:
-    """Raise Failure unless an override line of a commit message names at least one option, and only valid
-    ones.
+    """Validate a line of a git commit message that is meant to override safety checks of `apply`.
 
-    Words that do not look like options are allowed, as an explanation.
+    Raises Failure if the line names no option, or one that a commit message cannot give. Words that do not
+    look like options are allowed, so that the author can add an explanation.
     """
     found = _TRAILER_LINE.match(line)
     options = [word for word in _words(found[1] if found else "") if re.match(r"-+\w|allow-", word)]

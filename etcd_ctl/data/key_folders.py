@@ -35,8 +35,10 @@ class Listing:
         limits.check_count(self.top, self.seen)
 
     def name_hash(self, path: Path) -> str:
-        """Return the hash of a path, relative to the applied directory, by which the record of the apply
-        names it.
+        """Return a hash of a file's or subdirectory's path, taken relative to the directory that
+        `apply` reads.
+
+        `apply` saves these hashes in the store to remember which files and subdirectories it has skipped.
         """
         return hash_of(os.fsencode(path.relative_to(self.top)))
 
@@ -111,9 +113,11 @@ def _add_folder(
 
 
 def is_emptied(folder: Path) -> bool:
-    """Whether a directory contains files, but only placeholders such as `.gitkeep`.
+    """Whether a directory on disk has at least one file, and all its files are placeholders such
+    as `.gitkeep`.
 
-    That shows that it was emptied on purpose. A submodule that is not checked out has no files at all.
+    Such a directory was emptied on purpose, unlike a git submodule that is not checked out, which has no
+    files at all.
     """
     names = [path.name for path in _files_below(folder)]
     return bool(names) and all(_PLACEHOLDER.fullmatch(name) for name in names)

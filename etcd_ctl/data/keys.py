@@ -118,9 +118,10 @@ def get(settings: Settings, /, **options: Any) -> None:
 
 
 def _stopped_among(settings: Settings, client: Client, found: Json) -> list[str]:
-    """Return a warning for each stopped write to any of the keys that `get` has ``found``.
+    """Return warnings for those keys in the result of `get` whose stored value was rolled back or undone.
 
-    The user would otherwise take the printed value for the one that the hosts run.
+    ``found`` is the store's range response. Without the warning, the user would assume that the
+    hosts run the printed value.
     """
     keys = {kv["key"].decode("utf-8", "surrogateescape") for kv in found["kvs"]}
     problems = Delivery(settings).held_beside(client, keys) if keys else []

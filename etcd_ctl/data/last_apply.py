@@ -73,9 +73,12 @@ class LastApply:
     def spare_others(self, planned: Sequence[KeyChange], of_lists: Verdict | None = None) -> list[KeyChange]:
         """Return the planned changes without those that would only undo somebody else's write to the store.
 
-        The omitted changes are saved in `staying`. Nothing is omitted if the user asks to overwrite, or if
-        all keys of the prefix were deleted. `of_lists` is the result of `judge_lists`; its conflicts are kept
-        for `guard`.
+        The omitted changes are saved in `self.staying`. Nothing is omitted if the user asks to overwrite, or
+        if all keys of the prefix were deleted.
+
+        `of_lists` is the result of `judge_lists`, which examines other people's changes to list items.
+        Changes to the items that it finds harmless are not omitted. The conflicts that it finds are saved for
+        `guard`.
         """
         if not self._is_kept or Override.OVERWRITE in self.delivery.overrides or self._is_emptied(planned):
             return list(planned)
@@ -87,10 +90,11 @@ class LastApply:
         return [each for each in planned if each.key not in keys]
 
     def _is_emptied(self, planned: Sequence[KeyChange]) -> bool:
-        """Whether the prefix was applied before, but all its keys without a lease have since been deleted.
+        """Whether files were applied to this prefix before, but all its keys without a lease have
+        since been deleted.
 
-        The apply then restores them from the files, instead of respecting the deletions as other people's
-        changes.
+        `apply` then writes the keys again, although it normally leaves a key deleted if somebody
+        else has deleted it.
         """
         is_new = bool(self.record.revision and planned) and not any(each.mod_revision for each in planned)
         with suppress(PermissionDenied):
@@ -108,10 +112,13 @@ class LastApply:
         *,
         dry_run: bool,
     ) -> None:
-        """Run the safety checks on the planned changes, and raise Failure if they refuse them.
+        """Run the safety checks for writes on the changes that `apply` plans, and raise Failure if one fails.
 
-        One check refuses a commit that is older than the last applied one. A dry run skips it, so that any
-        commit can be compared with the store.
+        ``read_prefixes`` returns the stored keys by prefix, for the check against mass deletion. ``unread``
+        maps each key that would be deleted to a skipped file or directory that may still define it.
+
+        One check refuses a git commit that is older than the last applied one. ``dry_run`` skips that check,
+        so that any commit can be compared with the store.
         """
         known, is_order_unknown = self.record.commits, False
         if self._commit and self._commit.is_shallow:
@@ -171,19 +178,19 @@ class LastApply:
         )
 
     def in_force(self, wanted: Mapping[bytes, bytes]) -> list[KeyChange]:
-        """Return the keys and values that --wait expects on the hosts: ``wanted`` without the keys left
-        alone.
+        """Return the keys and values that `apply --wait` expects the hosts to run.
 
-        `apply` leaves a key alone if somebody else has changed it in the store.
+        These are the keys of the applied files, ``wanted``, except those that `apply` has not written because
+        somebody else has changed them in the store.
         """
         staying = {each.key for each in self.staying}
         return [KeyChange(key, value) for key, value in wanted.items() if key not in staying]
 
     def note(self, given: str) -> str:
-        """Return the note to store with the write: the user's note, followed by the git commit's ID and
-        subject.
+        """Return the comment to record with the write in the store's history.
 
-        The commit is left out if the store keeps no notes, or if the note would be too long.
+        It is the user's comment ``given``, followed by the ID and subject of the git commit. The commit is
+        left out if the store records no comments, or if the text would be too long.
         """
         if self._commit is None or not changelog.records_authors(self._client):
             return given
@@ -192,10 +199,11 @@ class LastApply:
 
     @property
     def conditions(self) -> list[Compare]:
-        """The transaction conditions that make the write fail if another apply has changed the record since
-        the plan.
+        """The transaction conditions that make the write fail if another `apply` to this prefix
+        has run meanwhile.
 
-        There are none unless the files come from a git commit and a record is kept.
+        They require that the store's record of the last apply is unchanged since it was read. The list is
+        empty unless the files come from a git commit and this run keeps such a record.
         """
         return (
             [compare.mod_revision(self._key) == self._mod_revision] if self._is_kept and self._commit else []
@@ -237,11 +245,12 @@ class LastApply:
             self._warn(error.text)
 
     def _values_of_other_files(self, own: Collection[str]) -> dict[str, str]:
-        """Return the entries of the last apply's record for keys that are not in our files, but are still in
-        the store.
+        """Return the entries of the last apply's record that belong to other files than those
+        being applied now.
 
-        Several jobs may apply different files to one prefix, and each must keep the others' entries. ``own``
-        has the hashes of the keys in our files.
+        Several jobs may apply different files to one prefix, and each must carry over the entries of the
+        others. ``own`` has the hashes of the keys in this run's files. Entries of keys that are no longer in
+        the store are dropped.
         """
         others = {name: value for name, value in self.record.values.items() if name not in own}
         with suppress(PermissionDenied):
@@ -257,10 +266,12 @@ class LastApply:
 
 
 def commits_by_revision(client: Client, prefix: bytes) -> dict[int, str]:
-    """Return a map from the revision of each write by `apply` to a description of its git commit.
+    """Return a map from each revision that `apply` has written to a description of the git commit
+    it came from.
 
-    It is read from the history of the records that `apply` keeps. A user who may not read all records gets
-    those of this prefix, or none.
+    The source is the history of the record that `apply` keeps in the store for each prefix. If the user may
+    not read all of these records, only that of ``prefix`` is used. If that is forbidden too, the map is
+    empty.
     """
     for start in (record_key(b""), record_key(prefix)):
         with suppress(PermissionDenied):

@@ -27,7 +27,10 @@ _PR_SET_CHILD_SUBREAPER = 36
 
 
 def main() -> int:
-    """Run the command, and return its exit status, or 255 if a signal has ended it."""
+    """Run the command in the arguments, and end it and all its descendant processes if the lock is lost.
+
+    Returns the command's exit status, or 255 if a signal has ended the command.
+    """
     holder, command = int(sys.argv[1]), sys.argv[2:]
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
         if signal.getsignal(number) != signal.SIG_IGN:  # The command inherits what `nohup` ignores.
@@ -49,9 +52,11 @@ def main() -> int:
 
 
 def _end_at_loss(holder: int, ending: threading.Lock) -> None:
-    """Wait until the socket ``holder`` shows that the lock is lost, and then end all descendant processes.
+    """Wait until the distributed lock is lost, and then end all descendants of this process.
 
-    They get SIGTERM, and SIGKILL after a grace period.
+    ``holder`` is a socket to the process that holds the lock; the end of its input signals the loss. The
+    descendants get SIGTERM, and SIGKILL after a grace period. The mutex ``ending`` is held meanwhile, so that
+    the main thread does not exit first.
     """
     with suppress(ConnectionError):
         os.read(holder, 1)
@@ -75,7 +80,9 @@ def _send(number: int, processes: list[int]) -> None:
 
 
 def _descendants() -> list[int]:
-    """Return the running processes below this one, each before its children."""
+    """Return the PIDs of all descendants of this process, except zombies. Parents come before their
+    children.
+    """
     children: dict[int, list[int]] = {}
     for name in filter(str.isdecimal, os.listdir("/proc")):
         with (

@@ -60,8 +60,9 @@ def lock(settings: Settings, *, name: str, command: tuple[str, ...], ttl_s: int)
 
 
 def _refuse_other_keys(client: Client, name: str) -> None:
-    """Raise Failure if a key below the lock's name has no lease. It would count as a holder that never
-    leaves.
+    """Raise Failure if there is a key without a lease below ``name``, the key prefix of a lock.
+
+    Such a key would be taken for a holder of the lock that never releases it.
     """
     for kv in client.get_prefix(f"{name}/", keys_only=True).kvs:
         if not kv.lease:

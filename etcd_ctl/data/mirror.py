@@ -167,7 +167,12 @@ def _mirror(mirror: Mirror) -> None:
 
 
 def _refuse_loss_of_v2_keys(source: Client, copy: Client) -> None:
-    """Raise Failure if the source has keys of the v2 API that are neither in v3 nor at the destination."""
+    """Raise Failure if moving from the cluster ``source`` to the cluster ``copy`` would lose keys
+    of the v2 API.
+
+    Only v3 keys are copied. A v2 key without a TTL would be lost unless the same key and value exist in the
+    source's v3 API, or in the v2 API of ``copy``.
+    """
     source.range(b"\0", count_only=True)  # A source that does not answer at all gets the usual advice.
     try:
         left = _lasting_v2_keys(source)

@@ -37,7 +37,8 @@ _SAME_FORMS = {"yml": "yaml", "jsonc": "json"}
 def scan(top: Path, files: Sequence[Path]) -> Amount:
     """Return a lower bound for the number of keys and bytes in the files, without parsing them.
 
-    Small files are not scanned, and give zero. Raises InputError if there are more keys than `apply` accepts.
+    The result is zero if the files together are small enough to be parsed quickly. Raises InputError if they
+    have more keys than `apply` accepts. ``top`` is the file or directory to name in that error.
     """
     keys = size_bytes = 0
     with suppress(OSError):  # Reading the file reports it.

@@ -61,9 +61,11 @@ def public_key_for(key: bytes, keys: Published, pinned: PublicKey | None = None)
 
 
 def key_for_files(settings: Settings, key: str, pinned_text: str | None) -> PublicKey:
-    """Return the public key with which to seal (encrypt) the value of ``key`` for use in a file.
+    """Return the public key with which to seal (encrypt) a value of the store key ``key`` that is
+    kept in a file.
 
-    It is that of --public-key (``pinned_text``), or else the one published in the store. Raises Failure.
+    ``pinned_text`` is the argument of --public-key. If it is given, that public key is used, and the store is
+    not contacted. Otherwise the public key that the store publishes for ``key`` is used. Raises Failure.
     """
     if (public := pinned_key(pinned_text)) is None:
         with settings.client() as client:
@@ -73,9 +75,10 @@ def key_for_files(settings: Settings, key: str, pinned_text: str | None) -> Publ
 
 
 def _refuse_replaced(client: Client, key: str, public: PublicKey) -> None:
-    """Raise Failure if the hosts report that ``public`` belongs to a key pair which has been replaced.
+    """Raise Failure if the hosts report that the encryption key ``public`` has been replaced by a newer one.
 
-    `apply` would refuse the value too, but only after it is in git, where the old private key can open it.
+    ``key`` is the store key whose value is about to be encrypted. `apply` would refuse that value too, but by
+    then it would be in git, where anyone with the old private key could decrypt it.
     """
     try:
         guard(client, f"{AGENTS}/status", Write([KeyChange(to_bytes(key), public.seal(key, ""))]))
@@ -122,7 +125,10 @@ def read_secret(key: str, value: str | bytes | None, overrides: Collection[Overr
 
 
 def _is_input_a_file() -> bool:
-    """Whether standard input is a file with a name. Some shells pass `<<<` as a file without one."""
+    """Whether standard input is redirected from a regular file that has a name on disk.
+
+    The deleted temporary file through which some shells pass a `<<<` string does not count.
+    """
     with suppress(OSError):
         status = os.fstat(sys.stdin.fileno())
         return stat.S_ISREG(status.st_mode) and status.st_nlink > 0

@@ -144,9 +144,10 @@ def revert(
 
 
 def is_revert_of_one_change(client: Client, proposal: Proposal) -> bool:
-    """Whether a proposal does nothing but revert one earlier change, as `revert --change` would.
+    """Whether a proposal (key changes that await approval) does nothing but revert one earlier write.
 
-    The proposal's note names that change. Its keys and values are verified against the store's history.
+    `revert --change` puts the revision of that write into the proposal's note. The note alone is not trusted:
+    the proposed keys and values are compared with the store's history.
     """
     number = proposal.note.removeprefix(REVERT_NOTE + _OF_CHANGE)
     if number == proposal.note or not number.isdecimal() or not 1 < int(number) < proposal.number:
@@ -208,7 +209,10 @@ def _net_changes(client: Client, spans: Sequence[Span], first: int, last: int) -
 def _first_writes(
     client: Client, spans: Sequence[Span], keys: Set[bytes], first: int, last: int
 ) -> Iterable[Event]:
-    """Return the first write to each of these keys among the revisions ``first`` to ``last``; 0 is now."""
+    """Return the event of the first write to each of ``keys`` between the revisions ``first`` and ``last``.
+
+    ``spans`` are the key ranges whose history is read. If ``last`` is 0, it is read up to the present.
+    """
     newest_first = changelog.log(client, spans, min_revision=first, max_revision=last)
     events = (each for change in newest_first for each in change.events if each.kv.key in keys)
     return {each.kv.key: each for each in events}.values()
@@ -219,7 +223,8 @@ def has_lease(event: Event, present: Mapping[bytes, KeyValue]) -> bool:
 
 
 def has_changed(event: Event, present: Mapping[bytes, KeyValue]) -> bool:
-    """Whether the key of a past ``event`` now has a third value: neither the one before nor the one after it.
+    """Whether the key of a past ``event`` now has a value that it had neither just before nor
+    just after the event.
 
     ``present`` has the keys as they are in the store now.
     """

@@ -156,7 +156,9 @@ def rename(
 
 
 def _stored(client: Client, key: str) -> KeyValue:
-    """Read a sealed key. Raises Failure if it is missing or plain."""
+    """Read a key with a sealed (encrypted) value from the store. Raises Failure if it is missing
+    or not sealed.
+    """
     if (found := client.get(key)) is None:
         raise Failure(f"{key} does not exist")
     if not has_sealed_text(found.value):
@@ -193,8 +195,8 @@ def _edited(key: str, secret: bytes, delivery: Delivery) -> bytes | None:
 
 @contextmanager
 def _keeping(key: str, line: bytes) -> Iterator[None]:
-    """If the ``with`` block fails, save the sealed value ``line`` to a temporary file and tell the user its
-    path.
+    """If the ``with`` block fails, save the encrypted value ``line`` to a temporary file, and print the
+    command that writes that file to ``key``.
 
     The value may be the only copy of what the user has just edited.
     """
@@ -218,8 +220,10 @@ def _replace(texts: SealedFiles, key: bytes, line: bytes) -> None:
 def _write(
     client: Client, delivery: Delivery, changes: Sequence[KeyChange], note: str, *, propose: bool
 ) -> int:
-    """Run the safety checks on the changes, then write or propose them. Return the revision; 0 for a
-    proposal.
+    """Run the safety checks on the key changes, and write them to the store with the comment ``note``.
+
+    With ``propose``, the changes are submitted for approval instead. Returns the revision of the write, or 0
+    for a proposal.
     """
     delivery.guard(client, changes)
     if propose:

@@ -269,10 +269,11 @@ class _Resealer:
         return line
 
     def _is_replaced(self, key: bytes, line: bytes) -> bool:
-        """Whether the store's value of ``key`` is another secret than the sealed ``line`` from a file.
+        """Whether the store has a different secret for ``key`` than ``line``, the encrypted value
+        from a file.
 
-        That happens if the secret was replaced in an emergency. A stored value that cannot be decrypted
-        counts too.
+        That happens if someone has replaced the secret directly in the store, as in an emergency. The result
+        is also true if the stored value cannot be decrypted.
         """
         stored, secret = self._stored.get(key), self._keyring.open(key, line)
         try:

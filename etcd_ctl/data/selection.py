@@ -82,9 +82,10 @@ class Selection:
     def permanent_keys(
         self, client: Client, is_excluded: Callable[[bytes], bool] = lambda key: False
     ) -> dict[bytes, list[bytes]]:
-        """Return ``{prefix: keys}`` with the selected keys that have no lease and are not excluded.
+        """Read the selected keys that have no lease, and return them as ``{prefix: keys}``.
 
-        The check against mass deletions compares their number with the number of deleted keys.
+        Keys for which ``is_excluded`` is true are left out. The check against mass deletion uses the result
+        to tell what share of the keys a write deletes.
         """
         kvs = self.values(client).kvs
         return {self.prefix: [kv.key for kv in kvs if not kv.lease and not is_excluded(kv.key)]}

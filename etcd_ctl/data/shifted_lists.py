@@ -42,12 +42,15 @@ def judge_lists(
     present: Mapping[bytes, KeyValue],
     wanted: Mapping[bytes, bytes],
 ) -> Verdict:
-    """Find out whether applying the files would damage changes that others have made to list items in the
-    store.
+    """Find out whether applying the files would damage changes that others have made to list
+    items in the store.
 
-    An item's key is its position, so moving items can overwrite such a change or attach it to another item.
-    Only lists in which ``planned`` changes a key are examined. ``lists`` has the keys that name lists,
-    ``present`` the stored keys without a lease, and ``wanted`` the keys and values of the files.
+    Each item of a list is stored under a key that contains its position. So if the files move items, such a
+    change can be overwritten, or end up in another item.
+
+    ``record`` describes the last apply. ``lists`` has the key prefixes that are lists; only those in which
+    ``planned`` changes a key are examined. ``present`` has the stored keys without a lease, and ``wanted``
+    the keys and values of the files.
     """
     touched = {top for top, _, _ in _places((each.key for each in planned), lists if record.revision else ())}
     found = {top: _List(record, top, present) for top in touched}
@@ -67,9 +70,11 @@ def judge_lists(
 def _places(
     keys: Iterable[bytes], lists: Collection[bytes]
 ) -> Iterator[tuple[tuple[bytes, bytes], int, bytes]]:
-    """Yield (list, position of the item, key) for each of ``lists`` that each key belongs to.
+    """Find the keys that belong to items of a list, and yield (list, position of the item, key) for each.
 
-    A list is given as its name and the format of its positions: "/%d", or "[%d]" in a .properties file.
+    ``lists`` has the key prefixes that are lists. A key within nested lists is yielded once for each of them.
+    The yielded list is a pair of its prefix and the format of its positions: "/%d", or "[%d]" for keys from a
+    .properties file.
     """
     for key in keys if lists else ():
         for found in _POSITION.finditer(key):
@@ -93,10 +98,12 @@ class _List:
         items.setdefault(position, {})[key.removeprefix(self._start(position))] = value
 
     def judge(self, verdict: Verdict) -> None:
-        """Add to ``verdict`` each item that somebody else has changed in the store, and whose position is
-        affected.
+        """Examine the items of this list that somebody else has changed in the store, and add the
+        results to ``verdict``.
 
-        It is ``settled`` if the files adopt the change or just remove the item, and otherwise ``lost``.
+        An item that keeps its position is skipped. If the files contain the same change, or only remove the
+        item, its keys go into ``verdict.settled``. Otherwise the change would be damaged, and goes into
+        ``verdict.lost``.
         """
         for at in sorted({*self._old, *self.stored}):
             names = {*self._old.get(at, ()), *self.stored.get(at, ()), *self.new.get(at, ())}
@@ -114,9 +121,11 @@ class _List:
 
     @cached_property
     def _old(self) -> dict[int, set[bytes]]:
-        """The field names that each item had at the last apply, by position.
+        """A map from each position in the list to the names of the fields that its item had at
+        the last apply.
 
-        The record has only hashes of keys, so this tries the names that occur in the store or in the files.
+        The record of that apply has only hashes of keys. So the names are found by trying those that now
+        occur in the store or in the files.
         """
         known: defaultdict[int, set[bytes]] = defaultdict(set)
         for at, item in (*self.stored.items(), *self.new.items()):
@@ -148,11 +157,12 @@ class _List:
         return {at for at in (*self._old, *self.new) if not self._was(at, self.new.get(at, {}))}
 
     def _keeps_its_place(self, at: int) -> bool:
-        """Whether position ``at`` refers to the same list item at the last apply, in the store and in the
-        files.
+        """Whether position ``at`` refers to the same list item at the last apply, in the store
+        and in the files.
 
-        Somebody else's change there can then simply stay. If they have added or deleted the item, the files
-        must still have the same positions as at the last apply, or the list could get a gap.
+        If so, `apply` can leave somebody else's change of that item in the store. If that change has added or
+        deleted the item, the files must also have the same set of positions as at the last apply, because the
+        list could otherwise get a gap.
         """
         if at in self._edited:
             return self._edited == {at} and at in self._old and at in self.new
@@ -170,8 +180,9 @@ class _List:
         return not returns and (at not in self.stored or self.stored[at] in self.new.values())
 
     def _is_removed(self, at: int) -> bool:
-        """Whether the files only remove items from the last applied list, including the item at position
-        ``at``.
+        """Whether the list in the files is the last applied list with the item at position ``at`` removed.
+
+        Further items may be removed too, but none may be added, changed or reordered.
         """
         others = iter(sorted(self._old.keys() - {at}))
         items = (self.new[to] for to in sorted(self.new))

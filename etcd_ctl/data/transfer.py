@@ -422,7 +422,10 @@ def apply(
 
 
 def _stored_lists(client: Client, selection: Selection, lists: Collection[bytes]) -> list[KeyValue]:
-    """Read the keys that belong to these lists from the store, skipping lists that the user may not read."""
+    """Read the keys of all items of some lists from the store. ``lists`` has the key prefix of each list.
+
+    Lists that the user may not read are skipped.
+    """
     found: list[KeyValue] = []
     try:
         found += selection.values(client).kvs if lists else ()
@@ -436,9 +439,11 @@ def _stored_lists(client: Client, selection: Selection, lists: Collection[bytes]
 def _unread_sources(
     listing: Listing, prefix: bytes, keys: set[bytes], *, recursive: bool
 ) -> dict[bytes, list[Path]]:
-    """Map each of ``keys`` to the skipped files and unread subdirectories in which it may be defined.
+    """For keys that `apply` has not found in its files, find the skipped files and directories
+    that may define them.
 
-    Keys without such a path are left out. A key with one may only seem to be missing from the files.
+    Returns a map from each of ``keys`` to those paths on disk; a key without any is left out. ``listing``
+    tells what was skipped, and ``prefix`` is the key prefix to which the files are applied.
     """
     top, found = as_folder(prefix), dict[bytes, list[Path]]()
     for folder in listing.unread_folders:

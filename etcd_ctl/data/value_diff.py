@@ -40,7 +40,11 @@ def difference(
 def hidden_changes(
     name: str, key: bytes, values: tuple[bytes | None, bytes | None], secrets: Secrets
 ) -> Iterator[str]:
-    """Yield notes on what the masks hide in a diff. Of a password file, they count the removed users."""
+    """Yield comment lines for a diff which say that a secret has changed, since masking hides that change.
+
+    ``values`` has the old and the new value of ``key``, and ``name`` is what the lines call it. If the value
+    is a password file that loses users, a further line says how many.
+    """
     old, new = values
     if old is None or new is None or secrets.parts(key, old) == secrets.parts(key, new):
         return

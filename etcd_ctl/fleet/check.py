@@ -87,9 +87,12 @@ def check_on_hosts(
 def look_on_hosts(
     client: Client, delivery: DeliveryOptions, hosts: Sequence[HostReports], stored: Mapping[str, bytes]
 ) -> dict[tuple[str, str], Sequence[str]]:
-    """Return what is changed by hand just now, by host and resource. Warns of hosts that have not looked.
+    """Ask the hosts which of their files have been edited or added by hand, and return that by
+    (host, resource).
 
-    A host only answers about its own keys, so each resource is asked about the smallest of the ``stored``.
+    It prints a warning for hosts that do not answer, or fail to look. The question is sent as a request for a
+    plan (a preview), which a host only answers for keys that it reads. So the request has, for each resource,
+    the key with the shortest value among ``stored``, the current keys and values.
     """
     by_size = sorted(stored, key=lambda key: len(stored[key]))
     reports = (report for host in hosts for report in host.resources.values())

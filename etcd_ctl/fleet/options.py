@@ -103,10 +103,13 @@ class Delivery(DeliveryOptions):
         commits: Mapping[bytes, Sequence[str]] | None = None,
         **about: Any,
     ) -> None:
-        """Run the safety checks, and raise Failure for changes that would lose data or leak a secret.
+        """Run the safety checks for writes, and raise Failure if the changes would lose data or
+        leak a secret.
 
-        Call it before the changes are shown or sent anywhere. `about` has further fields for the checks'
-        `Write`.
+        Call it before the changes are shown or sent anywhere. `read_prefixes` returns the stored keys by
+        prefix, for the check against mass deletion. `commits` has the IDs of the git commits that were
+        already applied to each prefix. `about` sets further fields of the `Write` object that the checks
+        examine.
         """
         from etcd_fleet.operator.guarding import Refused, guard
 
@@ -117,10 +120,10 @@ class Delivery(DeliveryOptions):
             raise Failure(str(error), REJECTED) from None
 
     def permits(self, client: Client, changes: Sequence[KeyChange]) -> list[KeyChange]:
-        """Return the extra keys to write with the changes: permits for large deletions, and requests for
-        retries.
+        """Return the marker keys to write in the same transaction as `changes`, as signals to the hosts.
 
-        They tell the hosts that the deletions are intended, and which stopped writes to try again.
+        One kind of marker says that a large deletion is intended. The other asks the hosts to try a stopped
+        write again. Raises Failure if the user may not write a marker that is needed.
         """
         from etcd_fleet.operator.errors import FleetError
         from etcd_fleet.operator.guarding import permits
@@ -136,8 +139,10 @@ class Delivery(DeliveryOptions):
         return found
 
     def held_beside(self, client: Client, keys: Collection[str]) -> list[Problem]:
-        """Return the held writes that are in the same parts, such as an upstream, as these keys, if the user
-        may see them.
+        """Return the held writes that affect the same part of a resource, such as an upstream, as
+        any of `keys`.
+
+        Only the rollout records and status reports that the user may read are searched.
         """
         from etcd_fleet.operator.undone import held_beside
 
@@ -145,7 +150,11 @@ class Delivery(DeliveryOptions):
         return [problem for _, problem in held_beside(client, *prefixes, self._user, keys)]
 
     def refuse_stopped(self, client: Client, reverted: Iterable[Event]) -> None:
-        """Raise Failure if one of these writes has replaced a stopped value, unless --retry is given."""
+        """Raise Failure if reverting the writes `reverted` would bring back a value that was
+        rolled back or undone.
+
+        The option --retry turns this check off.
+        """
         from etcd_fleet.operator.undone import stopped_values
 
         if Override.RETRY in self.overrides:
@@ -163,8 +172,10 @@ class Delivery(DeliveryOptions):
         return sorted(key for keys in self.retried for key in keys if key.startswith("/"))
 
     def _with_retried(self, client: Client, values: Mapping[str, bytes | None]) -> Mapping[str, bytes | None]:
-        """Return `values` plus the stored values of the stopped keys that are retried, so that previews
-        include them.
+        """Return the keys and values of a write, plus those of the stopped writes that are
+        retried along with it.
+
+        The latter are read from the store. This lets a preview show all that the hosts will get.
         """
         from etcd_fleet.operator.stored_keys import read_values
 

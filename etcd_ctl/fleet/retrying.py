@@ -20,10 +20,12 @@ if TYPE_CHECKING:
 
 
 def for_put(delivery: Delivery, client: Client, key: bytes, *, is_new_value: bool) -> Delivery:
-    """Return the options of `put --retry`, with the stopped writes that it will send out again.
+    """Choose the stopped writes that `put --retry` sends to the hosts again, and return
+    `delivery` with them added.
 
-    These are all stopped writes in the key's part, such as its upstream. If the put repeats a stopped value,
-    it is only that value's write. Raises Failure if nothing is stopped there.
+    `delivery` has the command's options. All stopped writes in the same part as `key`, such as its upstream,
+    are chosen. But if the put repeats the key's stopped value (`is_new_value` is false), only the write of
+    that value is. Raises Failure if the part has no stopped write.
     """
     name = key_text(key)
     stopped = stopped_writes(delivery.held_beside(client, [name]))
@@ -40,13 +42,14 @@ def for_put(delivery: Delivery, client: Client, key: bytes, *, is_new_value: boo
 def for_commit(
     delivery: Delivery, client: Client, changes: Sequence[KeyChange], staying: Sequence[KeyChange]
 ) -> Delivery:
-    """Return the options of `apply`, with the stopped writes that it will send out again.
+    """Choose the stopped writes that `apply` sends to the hosts again, and return `delivery` with them added.
 
-    With --retry, these are all stopped writes in the parts that `changes` touch. Without it, they are the
-    writes that the changes correct, and those that failed together with them. It then raises Failure if the
-    files still have any other stopped value in those parts.
+    `delivery` has the command's options. With --retry, all stopped writes in the parts that `changes` touch
+    are chosen. Without --retry, the choice is the stopped writes that `changes` correct, and those that were
+    rolled back together with them. In that case Failure is raised if the applied files still contain any
+    other stopped value in those parts.
 
-    `staying` has the keys that `apply` leaves as somebody else has set them.
+    `staying` has the keys that `apply` does not write, because somebody else has changed them in the store.
     """
     changed, others = ({key_text(each.key) for each in some} for some in (changes, staying))
     stopped = stopped_writes(delivery.held_beside(client, changed)) if changed else []
@@ -74,9 +77,10 @@ def for_commit(
 
 
 def _retrying(delivery: Delivery, stopped: Sequence[StoppedWrite]) -> Delivery:
-    """Print which stopped keys will be retried, and return the options with those writes added.
+    """Print the keys of the `stopped` writes, and return the command's options with those writes
+    marked for a retry.
 
-    `--check` then tests them too, and `--wait` waits for them.
+    `--check` then tests those writes too, and `--wait` waits for them.
     """
     if not stopped:
         return delivery

@@ -339,9 +339,10 @@ def _open_rollouts(group: Group) -> list[Progress]:
 
 
 def _list_released(client: Client, caller: Caller, rollouts: list[Progress]) -> None:
-    """Print the changes of these rollouts, which continue when a halt ends.
+    """Print the writes of these rollouts, to show the user what will go out to the hosts when the
+    group resumes.
 
-    It asks for no confirmation, because scripts run this command too.
+    It asks for no confirmation, because scripts run `rollout resume` too.
     """
     review(caller, changes_to_review(client, rollouts), "Release", is_sure=True)
 

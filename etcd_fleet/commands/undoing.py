@@ -87,10 +87,11 @@ class Undo:
         return shlex.join([*words, *options])
 
     def _ask_what_is_meant(self, group: Group, changes: Sequence[Change], undone: Sequence[Progress]) -> None:
-        """Print the changes that an undo would take back and recent ones that would stay, and ask for
-        confirmation.
+        """Ask the user to confirm an undo, after printing the writes that it takes back and
+        recent writes that stay.
 
-        Raises NotApplicable if the user declines, or if there is no terminal to ask at.
+        ``undone`` has the rollouts to undo, and ``changes`` their writes. Raises NotApplicable if the user
+        declines, or if there is no terminal to ask at.
         """
         echo("this undo would take back:", *map(change_line, changes), err=True)
         others = [each for each in undoable_rollouts(group) if each not in undone]
@@ -110,7 +111,10 @@ class Undo:
             raise NotApplicable("nothing was done")
 
     def _commands_for(self, group: Group, resources: Collection[str], *options: str) -> str:
-        """Return the commands that undo the latest rollouts of these resources, each by its number."""
+        """Return a shell command line that undoes the latest rollout of each of these resources.
+
+        Each command in it names its rollout by number, and has the command-line ``options`` appended.
+        """
         latest = (
             group.resources[name].progress for name in sorted(resources) if self.resource in (None, name)
         )
@@ -133,10 +137,11 @@ class Undo:
         )
 
     def _undo_earlier(self, group: Group, resource: str, number: int) -> None:
-        """Undo a completed rollout that later ones have followed, by writing its keys' earlier values to the
-        store.
+        """Undo the completed rollout ``number``, which is not the resource's latest, by writing the earlier
+        values of its keys to the store.
 
-        The later rollouts stay. No host has run that combination of values, so it goes to the canary first.
+        The changes of later rollouts stay. No host has run the resulting combination of values, so it goes to
+        the canary first. Raises NotApplicable if the user does not agree to have the keys written.
         """
         rollout = next(each for each in group.resources[resource].rollouts() if each.number == number)
         review(self.caller, changes_to_review(self.client, [rollout]), "Undo", is_sure=self.yes)
@@ -222,8 +227,11 @@ class Undo:
             ) from None
 
     def _put_back(self, group: Group, targets: UndoTargets, changes: Sequence[KeyChange]) -> bool:
-        """Show the key changes of an undo, and write them to the store. Returns False if the operator
-        declines.
+        """Show the key changes that restore the values from before the undone rollouts, and write
+        them to the store.
+
+        ``targets`` maps each resource to the number of the rollout that it goes back to. Returns False if the
+        user declines. Raises KeysNotRestored if a safety check or a missing permission prevents the write.
         """
         if not changes:
             echo("no key without a lease differs from the last good state")
@@ -250,7 +258,11 @@ def _recency(rollout: Progress) -> tuple[int, float]:
 
 
 def _latest_if_held(group: Group) -> Progress | None:
-    """Return the rollout of the group's latest change, if that change is held and no rollout is open."""
+    """Return the rollout of the group's most recent change if that change is held and no rollout
+    is under way.
+
+    Otherwise it returns None.
+    """
     rollouts, stops = undoable_rollouts(group), latest_stops(group).values()
     latest = max((*rollouts, *stops), key=lambda each: each.revision, default=None)
     return latest if latest in stops and not any(each.is_open for each in rollouts) else None

@@ -30,10 +30,11 @@ def halt_group(client: Client, paths: Paths, *, by: str, reason: str, now: float
 
 
 def end_halt(client: Client, paths: Paths) -> bool:
-    """End the group's halt, without retrying any stopped value. Returns whether the group was halted.
+    """Let a halted group continue its rollouts, without retrying stopped writes. Returns whether
+    it was halted.
 
-    Raises NotApplicable if a failed rollout has caused the halt, and would spread to further hosts without
-    it.
+    Raises NotApplicable if a failed rollout has caused the halt, and ending the halt would send the failed
+    change to more hosts.
     """
     with needing(f"read and write {paths.halt}", "--group", paths.group):
         stored = client.get(paths.halt)

@@ -57,9 +57,11 @@ NO_READER = Doubt(
 
 
 def doubt_about_twin(host: str) -> Doubt:
-    """Return the reason not to trust a host's reports when two agents use its id.
+    """Return the message that two agents use the id ``host``, as a reason why `--wait` cannot
+    report success yet.
 
-    It may pass by itself: after a power failure, one of the two is the dead agent from before.
+    It comes with a grace period, because the conflict may end by itself: after a power failure, one of the
+    two agents is the dead one from before, whose lease has not expired yet.
     """
     reason = f"two agents have the id {host}, and only one shows here; give each its own [host] id"
     return Doubt(reason, _TWIN_S)
@@ -115,9 +117,12 @@ def held_parts_of(group: Group, own: OwnKeys | None) -> Iterator[tuple[str, Held
 
 
 def _has_passed(group: Group, rollout: Progress, stored: StoredKeys, own: OwnKeys | None) -> bool:
-    """Whether all hosts have the awaited writes, so that the open rollout does not matter.
+    """Whether all running hosts have applied the writes that a command waits for, although
+    ``rollout`` has not ended.
 
-    It may be running with later writes. If only the ``own`` keys are awaited, others may have stopped it.
+    There are two such cases. The rollout may still be running only because it carries later writes. Or the
+    command waits only for the keys ``own``, and the rollout was stopped because of other keys. ``stored``
+    tells which writes the command waits for.
     """
     state, statuses = group.resources[rollout.resource], group.living(rollout.resource)
     is_of_others = bool(own and rollout.blamed) and not any_overlap(rollout.keys, own or ())

@@ -157,9 +157,12 @@ class ChangeFollower:
         views: Sequence[GroupView],
         hosts: Sequence[HostReports],
     ) -> Outcome:
-        """Return the outcome UNREAD if the hosts' reports show that no template reads the newly created key.
+        """Return the ``outcome`` of waiting for a write, changed to UNREAD if no template reads the key that
+        the write has created.
 
-        Such a key is probably mistyped. In all other cases, ``outcome`` is returned unchanged.
+        Such a key is probably mistyped. The hosts' status reports must show that it is unread. ``doubts`` has
+        the remaining reasons why the write may not be applied everywhere; if there is any other than that no
+        host reads the key, ``outcome`` is returned unchanged.
         """
         if not self._new_key:
             return outcome
@@ -280,8 +283,9 @@ class ChangeFollower:
     def _stopped_readers(
         self, views: Sequence[GroupView], hosts: Sequence[HostReports]
     ) -> list[tuple[str, bool]]:
-        """Return (host, whether it lacks the new values) for each resource that reads the keys but has no
-        running agent.
+        """Find the resources that read the changed keys on hosts whose agent is not running.
+
+        Returns a pair for each: the host's name, and whether the resource may lack the new values.
         """
         in_groups = _members_of(views)
         return [
@@ -291,7 +295,12 @@ class ChangeFollower:
         ]
 
     def _awaits_reports(self, hosts: Sequence[HostReports]) -> bool:
-        """Whether further reports could still show that no template reads the new key."""
+        """Whether to wait for more status reports before deciding if any template reads the newly
+        created key.
+
+        That is so while some resources have not listed the key as unread, and none of those has
+        applied the write yet.
+        """
         reports = self._reports_of_readers(hosts)
         if any("key_count" not in each for each in reports.values()):
             return False
@@ -336,7 +345,9 @@ class ChangeFollower:
 
 
 def _members_of(views: Sequence[GroupView]) -> set[tuple[str, str]]:
-    """Return (host, resource) for each resource that a running member of these groups reports on."""
+    """Return a (host, resource) pair for each resource that a running agent has in one of these
+    rollout groups.
+    """
     return {
         (view.group.members[member].host, resource)
         for view in views

@@ -110,13 +110,13 @@ def guard(
 
 
 def permits(client: Client, report_prefix: str, write: Write, undone_group: str = "") -> list[KeyChange]:
-    """Return the permit keys that tell the hosts that the deletions in ``write`` are intended.
+    """Return the marker keys ("permits") that tell the hosts that the deletions in ``write`` are intended.
 
-    They must be written in the same transaction. Raises NotPermitted if the user may not write them.
+    The markers must be written in the same transaction. Raises NotPermitted if the user may not write them.
 
-    There is one exception: if the write restores earlier values and no host would refuse its deletions, such
-    a user gets an empty list. The hosts of ``undone_group`` are not considered for that, because an undo
-    takes them back to these values anyway.
+    If ``write`` only restores earlier values and no host would refuse its deletions, such a user gets an
+    empty list instead of the error. The hosts' status reports below ``report_prefix`` tell that. Hosts of the
+    group ``undone_group`` are ignored, because an undo takes them back to these values anyway.
     """
     found = permits_for(write.changes) if write.permits_deletions else []
     try:
@@ -132,10 +132,11 @@ def permits(client: Client, report_prefix: str, write: Write, undone_group: str 
 def _may_hosts_refuse(
     client: Client, report_prefix: str, changes: Sequence[KeyChange], undone_group: str
 ) -> bool:
-    """Whether a host might refuse the changes because they delete most keys of one of its resources.
+    """Whether some host might refuse the changes because they delete most keys of one of its resources.
 
-    The hosts of ``undone_group`` are ignored. If there are no host reports, the common directory of the
-    deleted keys stands in for a resource.
+    The status reports below ``report_prefix`` tell which keys each resource reads. Hosts of the group
+    ``undone_group`` are ignored. If there are no reports, the common prefix of the deleted keys is treated as
+    one resource.
     """
     deleted = [each.key for each in changes if each.value is None]
     hosts = _hosts(client, report_prefix)
@@ -154,12 +155,14 @@ def _may_hosts_refuse(
 
 
 def _top_folders(client: Client, deleted: Iterable[bytes]) -> Prefixes:
-    """Return the stored keys without a lease, by top-level directory such as /shop/, where many keys are
-    deleted.
+    """Read the stored keys below each top-level prefix, such as /shop/, in which many keys are to
+    be ``deleted``.
 
-    The check against mass deletion uses these if a command names no prefix. If the user may not read a
-    top-level directory, the widest readable one is used. The narrowest would make each removal of a
-    subdirectory look like a mass deletion.
+    Returns a map from each prefix to its keys without a lease. The check against mass deletion compares the
+    deletions with these, if the command names no prefix itself.
+
+    If the user may not read a top-level prefix, the shortest readable prefix of its deleted keys is used.
+    With the longest, removing any one subtree would look like deleting everything.
     """
     by_top: dict[bytes, list[bytes]] = {}
     for key in deleted:

@@ -13,8 +13,10 @@ from etcd_fleet.state.group import Group
 
 
 def command_to_go_on(group: Group, program: str) -> str:
-    """Return the command line that lets a group's rollouts continue without the agents of an
-    earlier release.
+    """Return the command line that lets a group's rollouts continue without waiting for outdated
+    agents to be upgraded.
+
+    ``program`` is the name of the program that the user is running, such as etcd-pyctl.
     """
     words = ["etcd-py-agent", "rollout", "promote", group.paths.group, "--without-old-agents"]
     return advice_for(program, shlex.join(words))

@@ -122,7 +122,12 @@ def ask_hosts(
 def readers_and_audiences(
     prefix: str, hosts: Sequence[HostReports], values: Values
 ) -> tuple[list[HostReports], dict[str, _Audience]]:
-    """Return the hosts that follow these keys, and who is asked in each folder of requests below `prefix`."""
+    """Work out which hosts to ask for a plan (a preview) of writing `values`, and where to put the requests.
+
+    Returns the hosts that read any of these keys, and a map of the key prefixes below `prefix` to which a
+    request must be written. For each of those prefixes, the map has the hosts that watch it, and the keys
+    whose new values they may see.
+    """
     if not hosts:  # Hosts without reports can answer too.
         return [], {plan_requests(prefix): _Audience(set(values))}
     readers = [host for host in hosts if _reads_any(host, values)]
@@ -130,7 +135,9 @@ def readers_and_audiences(
 
 
 def _reads_any(host: HostReports, values: Values) -> bool:
-    """Whether a resource of the host follows any of these keys of the v3 API."""
+    """Whether any resource of the host reads one of the keys in `values`. Resources on the v2 API
+    do not count.
+    """
     return any(keys_read(report, values) for report in host.resources.values() if not is_of_v2(report))
 
 
@@ -200,7 +207,11 @@ def _send(client: Client, lease: Lease, requests: Mapping[str, Mapping[str, obje
 
 
 def _put_request(client: Client, key: bytes, text: str, lease: Lease) -> None:
-    """Write a request; in parts if need be, because base64 makes it a third larger than the change itself."""
+    """Write ``text``, a request that asks the hosts for a plan (a preview), to ``key`` in the store.
+
+    If the store refuses it as too large, the text is split across several keys. That can happen even if the
+    previewed change fits into one write, because base64 makes the text a third larger.
+    """
     try:
         client.put(key, text, lease=lease)
     except (InvalidArgument, TooManyRequests):

@@ -58,7 +58,9 @@ def read_overview(client: Client, paths: Paths) -> Group:
 
 
 def read_folders(client: Client, paths: Paths, *kinds: str) -> Group:
-    """Read only these kinds of a group's records."""
+    """Read some of a rollout group's records from the store. ``kinds`` names the kinds to read,
+    such as "log".
+    """
     reads = [ops.get_prefix(paths.folder(kind)) for kind in kinds]
     return Group(paths, chain.from_iterable(read_all(client, reads)))
 

@@ -65,7 +65,11 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
 
 
 def writes_after(state: ResourceState, resource: str, to: int) -> list[Write]:
-    """Return the writes that the rollouts after ``to`` list, with those that they have overwritten."""
+    """Return the writes that an undo must take back to bring a resource back to its rollout number ``to``.
+
+    These are the writes of all later rollouts, held ones included, and the writes to the same keys that those
+    have overwritten since rollout ``to``. They come from the coordinator's log in ``state``.
+    """
     rollouts = [each for each in rollouts_after(state.rollouts(), resource, to) if each.is_open_or_completed]
     stopped = [change for part in state.log.holds if part.rollout > to for change in part.changes]
     listed = [change for each in rollouts for change in each.changes] + stopped
@@ -76,7 +80,12 @@ def writes_after(state: ResourceState, resource: str, to: int) -> list[Write]:
 
 
 def _with_same_keys(listed: Sequence[Write], others: Sequence[Write]) -> list[Write]:
-    """Return those of ``others`` that are listed or that a listed one has overwritten, and their expiries."""
+    """Return those writes among ``others`` that must be undone together with the ``listed`` writes.
+
+    These are the listed writes themselves, and earlier writes to the same keys. If a listed write has put a
+    key with a lease, a later deletion of that key is included too, unless it is already part of the last good
+    state.
+    """
     last = {key: write for write in listed for key in write.keys}
 
     def belongs(write: Write, key: str) -> bool:
@@ -87,7 +96,9 @@ def _with_same_keys(listed: Sequence[Write], others: Sequence[Write]) -> list[Wr
 
 
 def logged(state: ResourceState, changes: Iterable[Change]) -> list[Write]:
-    """Return the log's records of these changes, oldest first."""
+    """Look up ``changes`` by revision in the coordinator's log of writes, and return the full
+    entries, oldest first.
+    """
     revisions = {change.revision for change in changes}
     return [write for write in state.log.writes if write.keys and write.revision in revisions]
 
@@ -126,10 +137,14 @@ def plan_earlier_restore(client: Client, group: Group, rollout: Progress) -> lis
 def way_back(
     client: Client, group: Group, resource: str, writes: Sequence[Write], *, keeps_trigger: bool = False
 ) -> WayBack:
-    """Plan to give the keys of these writes their earlier values. Raises KeysNotRestored if those are gone.
+    """Plan the key changes that give the keys of ``writes`` the values that they had before those writes.
 
-    Keys with a lease belong to their owners, and are left out. So are urgent keys that were written again.
-    A trigger is put too, because the hosts would not follow otherwise.
+    Keys with a lease are left out, because running programs own them. Keys that were written again later are
+    left out too; the result lists them as ``overwritten`` unless they are urgent.
+
+    If the writes came with a trigger key, the plan writes that key too, because the hosts would otherwise
+    ignore the change. With ``keeps_trigger`` it is written with its current value, not the earlier one.
+    Raises KeysNotRestored if the earlier values can no longer be read.
     """
     state = group.resources[resource]
     before, after = revisions_before(writes), revisions_after(writes)
@@ -153,12 +168,17 @@ def way_back(
 
 
 def revisions_before(writes: Sequence[Write]) -> dict[str, int]:
-    """Return the revision of each key's put before these writes; 0 for a key that they have created."""
+    """Map each key of ``writes`` to the revision of the value that it had before the first of these writes.
+
+    The revision is 0 for a key that did not exist then.
+    """
     return {key: write.before.get(key, 0) for write in reversed(writes) for key in write.values}
 
 
 def revisions_after(writes: Sequence[Write]) -> dict[str, int]:
-    """Return the revision of each key's last put among these writes; 0 for a key that they have deleted."""
+    """Map each key of ``writes`` to the revision of the last of these writes to it, or to 0 if
+    that has deleted it.
+    """
     return {key: revision for write in writes for key, revision in write.values.items()}
 
 
@@ -170,9 +190,14 @@ def find_puts(
     writes: Sequence[Write] = (),
     present: Entries | None = None,
 ) -> dict[str, Entry]:
-    """Return the puts of these revisions, as far as the user can find them.
+    """Fetch past values of a resource's keys from the store's history, or from the copies that
+    the group keeps.
 
-    A put from before a compaction is still there just before the ``writes`` or ``present`` keys replaced it.
+    ``wanted`` maps each key to the revision that wrote the wanted value. Values that the user cannot find are
+    left out of the result.
+
+    If that revision is compacted, the value may still be readable just before it was overwritten. The later
+    ``writes`` and the current keys, ``present``, tell at which revisions to look.
     """
     state, puts = group.resources[resource], {key: at for key, at in wanted.items() if at}
     replaced_at = {write.revision for write in writes}
@@ -184,7 +209,11 @@ def find_puts(
 
 
 def require_values(state: ResourceState, wanted: Revisions, found: Entries) -> None:
-    """Raise KeysNotRestored unless each of the wanted puts was found."""
+    """Raise KeysNotRestored if a past value that is needed is missing from ``found``, the result
+    of `find_puts`.
+
+    ``wanted`` maps each key to the revision of its needed value. A key with revision 0 needs none.
+    """
     if missing := [key for key, revision in wanted.items() if revision and key not in found]:
         root = min(_roots_with(state, missing) or missing)
         raise KeysNotRestored(
@@ -194,12 +223,17 @@ def require_values(state: ResourceState, wanted: Revisions, found: Entries) -> N
 
 
 def _roots_with(state: ResourceState, keys: Collection[str]) -> list[str]:
-    """Return the roots of the resource's subtrees that have any of these keys."""
+    """Return those of the key prefixes that a resource reads which contain at least one of ``keys``."""
     return [root for root in sorted(state.bases) if any(in_subtree(key, root) for key in keys)]
 
 
 def _is_resealed(state: ResourceState, key: str, before: Entry | None, after: Entry | None) -> bool:
-    """Whether a later put is a sealed secret of the same length, and has changed no file."""
+    """Whether a key's value ``after`` seems to be the same secret as its value ``before``, only
+    encrypted anew.
+
+    That is assumed if both are sealed (encrypted) values of the same length, and the coordinator's log in
+    ``state`` shows that the later write was passed on to the hosts, and did not stay held back.
+    """
     if before is None or after is None:
         return False
     lines = (before.value.strip(), after.value.strip())

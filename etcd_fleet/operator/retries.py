@@ -34,7 +34,11 @@ class StoppedWrite(NamedTuple):
 
 
 def stopped_writes(problems: Iterable[Problem]) -> list[StoppedWrite]:
-    """Return the stopped writes in these reports of held writes. Writes that share a key form one entry."""
+    """Return the stopped writes among the held writes that ``problems`` describe, leaving out
+    those that only wait.
+
+    Writes that share a key are merged into one entry.
+    """
     found = {
         frozenset(key for write in writes for key in write.keys): problem
         for problem in problems
@@ -45,10 +49,10 @@ def stopped_writes(problems: Iterable[Problem]) -> list[StoppedWrite]:
 
 
 def requests_for(client: Client, stopped: Sequence[Set[str]], written: Collection[str]) -> list[KeyChange]:
-    """Return the puts of the request keys that tell the hosts to retry stopped writes.
+    """Return the marker keys that ask the hosts to retry some stopped writes, as puts to add to a new write.
 
-    ``stopped`` has the keys of each stopped write, and ``written`` those of the new write that the requests
-    accompany. Raises FleetError if the user may not write a request key.
+    ``stopped`` has the set of keys of each stopped write, and ``written`` has the keys of the new write.
+    Raises FleetError if the user may not write one of the marker keys.
     """
     first = min(written)
 

@@ -51,7 +51,7 @@ def undone_rollouts(group: Group, targets: UndoTargets) -> list[Progress]:
 
 
 def is_own_write(changes: Sequence[Change], user: str | None) -> bool:
-    """Whether the changes are one write of this user. An unknown author is somebody else."""
+    """Whether ``changes`` consists of exactly one write, and ``user`` is its recorded author."""
     return len(changes) == 1 and bool(user) and changes[0].author == user
 
 
@@ -64,9 +64,10 @@ def is_plainly_meant(
 ) -> bool:
     """Whether it is obvious which change the user wants to undo, so that no confirmation is needed.
 
-    The undo must include the ``newest`` rollout. And all that it takes back must be stopped or waiting, or be
-    a single write by ``user``, or be the group's only write and have no recorded author. ``undone`` has the
-    rollouts that it takes back, and ``changes`` their writes.
+    ``undone`` has the rollouts that the undo would take back, and ``changes`` has their writes. They must
+    include ``newest``, the group's most recent rollout. In addition, one of three things must be true: all
+    the writes are stopped or waiting; there is a single write, and ``user`` made it; or there is a single
+    write without a recorded author, and the group has no other write to undo.
     """
     if newest not in undone:
         return False
@@ -79,8 +80,10 @@ def is_plainly_meant(
 
 
 def _is_only_write(group: Group, undone: Sequence[Progress], changes: Sequence[Change]) -> bool:
-    """Whether ``changes`` is a single write without an author, and the group has nothing else to undo or
-    held.
+    """Whether an undo takes back a single write without a recorded author, and no other write could be meant.
+
+    ``undone`` has the rollouts to undo, and ``changes`` their writes. The group must have no other rollout
+    that can be undone, and no held write.
     """
     has_held_write = any(state.held.parts for state in group.resources.values())
     is_alone = not has_held_write and list(undone) == undoable_rollouts(group)

@@ -134,7 +134,10 @@ def hosts_rolled_back(group: Group, resource: str) -> Iterator[str]:
 
 
 def rollout_behind_halt(group: Group) -> Progress | None:
-    """Return the failed rollout that has halted the group, if it would go on without that halt."""
+    """Return the failed rollout that has caused the group's halt, if it would continue once the halt ends.
+
+    Returns None if there is no halt, if an operator has ordered it, or if the rollout has ended or is undone.
+    """
     if group.halt is None or group.halt.is_by_operator or group.halt.resource not in group.resources:
         return None
     rollout = group.resources[group.halt.resource].progress
@@ -204,7 +207,11 @@ def _has_unreported_change(group: Group, resource: str, stored: StoredKeys | Non
 
 
 def has_stable_bundle(state: ResourceState, member: str) -> bool:
-    """Whether a member's files have all stable writes, perhaps with those of a candidate."""
+    """Whether a host's files for a resource include all writes of the group's last good state.
+
+    The files may also include newer writes that are still being rolled out. ``member`` is the ID of the
+    host's agent in the group, and ``state`` has the group's records of the resource.
+    """
     log, status, roots = state.log, state.statuses[member], state.roots_of(member)
     if status.state == HostState.DONE and status.bundle >= state.due_for(member):
         return bool(log.stable)
@@ -214,13 +221,22 @@ def has_stable_bundle(state: ResourceState, member: str) -> bool:
 
 
 def runs_stable_bundle(state: ResourceState, member: str) -> bool:
-    """Whether a member has the files of the stable bundle. A candidate may give it the same files."""
+    """Whether a host's files for a resource are those of the group's last good state, with no
+    newer change on trial.
+
+    A change that is being rolled out does not count if it leaves this host's files the same. ``member`` is
+    the ID of the host's agent in the group.
+    """
     is_testing = member in state.exposures and (state.statuses[member].running or 0) > state.log.stable
     return has_stable_bundle(state, member) and not is_testing
 
 
 def writes_run_by(state: ResourceState, member: str) -> list[Write]:
-    """Return the logged writes that a member's files have, also those that it has yet to take back."""
+    """Return those writes in the coordinator's log that a host's files for the resource now include.
+
+    That covers writes that were stopped or undone, if the host has not gone back yet. ``member`` is the ID of
+    the host's agent in the group.
+    """
     running, rollout = state.statuses[member].running or 0, state.progress
     has_stable = has_stable_bundle(state, member)
     may_have_rollout = running >= rollout.bundle or (rollout.is_undone and not running)
@@ -235,7 +251,11 @@ def writes_run_by(state: ResourceState, member: str) -> list[Write]:
 
 
 def revision_run_by(state: ResourceState, member: str) -> int:
-    """Return the revision of the newest staged write that a member's files have."""
+    """Return the revision of the newest write that a host's files for the resource include,
+    ignoring urgent keys.
+
+    ``member`` is the ID of the host's agent in the group.
+    """
     written = (write.revision for write in writes_run_by(state, member) if write.keys)
     return max((*merged(state.bases).values(), *written), default=0)
 
@@ -310,7 +330,9 @@ def lacks_canary(group: Group) -> bool:
 
 
 def former_reports(group: Group, hosts: Iterable[HostReports]) -> Iterator[tuple[str, ResourceReport]]:
-    """Yield the last reports of the group's resources, each with its host, whose agent no longer runs."""
+    """Yield (host name, last status report) for each of the group's resources on hosts whose
+    agent no longer runs.
+    """
     living, name = group.living_hosts(), group.paths.group
     for host in (host for host in hosts if not host.is_alive and host.name not in living):
         for resource, report in host.resources.items():

@@ -17,16 +17,19 @@ from etcd_fleet.state.values import read_subtrees
 
 
 def stopped_reports(hosts: Iterable[HostReports]) -> Iterator[tuple[str, str, ResourceReport]]:
-    """Yield the host, the resource and the last report for each resource of a stopped agent."""
+    """Yield (host name, resource name, last status report) for each resource on hosts whose agent
+    is not running.
+    """
     for host in hosts:
         for resource, report in host.resources.items() if not host.is_alive else ():
             yield host.name, resource, report
 
 
 def doubt_about_stopped(hosts: Collection[str]) -> Doubt:
-    """Return the reason why a change is not complete while these hosts lack it and have no running agent.
+    """Return the message that these hosts lack a change and have no running agent, as a reason why `--wait`
+    cannot report success.
 
-    It has a short grace period, in case the agents are just restarting.
+    It comes with a short grace period, in case the agents are just restarting.
     """
     names = sorted(hosts)
     listed = first_of(names)
@@ -52,10 +55,11 @@ class StoppedHosts:
         self._known: dict[tuple[frozenset[str], int], Entries | None] = {}
 
     def lacks(self, report: ResourceReport) -> bool:
-        """Whether a host whose agent does not run may be missing a change, judging by its last report.
+        """Whether a resource on a host whose agent is not running may be missing the change that
+        a command waits for.
 
-        It is false if the resource reads none of the keys that the command waits for, or is known to run
-        their present values.
+        ``report`` is the resource's last status report. The result is false if the resource reads none of the
+        keys in question, or is known to have applied their current values.
         """
         roots = frozenset(roots_read(report))
         wanted = roots if self._scope is None else _common(roots, self._scope)
@@ -78,10 +82,12 @@ class StoppedHosts:
         return self._may_have_deleted_key(report, roots) if wanted - present.keys() else False
 
     def _may_have_deleted_key(self, report: ResourceReport, roots: frozenset[str]) -> bool:
-        """Whether a key below ``roots`` may have been deleted since the host wrote this report.
+        """Whether a key below the prefixes ``roots`` may have been deleted since a host wrote its
+        status ``report``.
 
-        The history of that time is compacted, so this compares the report's number of keys with the number of
-        stored keys that are at least as old.
+        This is for when the store's history of that time is compacted. It counts the stored keys without a
+        lease that have not been written since the report, and compares that with the number of keys in the
+        report.
         """
         entries = self._entries(roots, self._revision) or {}
         kept = sum(
@@ -90,7 +96,10 @@ class StoppedHosts:
         return kept != report.get("key_count")
 
     def _entries(self, roots: frozenset[str], revision: int) -> Entries | None:
-        """Read subtrees at a revision, once; None if it is compacted, or this user may not read them."""
+        """Read the keys below the prefixes ``roots`` as of ``revision``, and cache the result.
+
+        Returns None if that revision is compacted, or if the user may not read the keys.
+        """
         if (roots, revision) not in self._known:
             try:
                 self._known[roots, revision] = read_subtrees(self._client, roots, revision)
@@ -100,7 +109,9 @@ class StoppedHosts:
 
 
 def _common(roots: Collection[str], scope: Collection[str]) -> frozenset[str]:
-    """Return the subtrees that lie both in one of the roots and in the scope."""
+    """Intersect two sets of key prefixes: return each prefix that equals or lies below a prefix
+    of the other set.
+    """
     return frozenset(
         [key for key in scope if any(in_subtree(key, root) for root in roots)]
         + [root for root in roots if any(in_subtree(root, key) for key in scope)]

@@ -101,7 +101,13 @@ class StoredKeys:
                 self._versions[subtree_id] = subtree.version(self._entries[subtree_id])
 
     def unlogged_keys(self, state: ResourceState) -> set[str]:
-        """Return the staged keys and the triggers with a write that matters, and that the log lacks."""
+        """Return the keys of a resource that have changed in the store, but whose change the coordinator has
+        not logged yet.
+
+        Urgent keys do not count, because they need no rollout. Where the resource has a trigger, only the
+        trigger key counts. The result is empty if the log has reached the revision that the command waits
+        for.
+        """
         log, keys = state.log, set[str]()
         if log.revision >= self._revision:
             return keys
@@ -121,7 +127,12 @@ class StoredKeys:
         return keys
 
     def awaits(self, write: Write) -> bool:
-        """Whether a logged write matters: it is old enough, or has taken the place of one that is."""
+        """Whether a command that waits for the hosts must wait for this write from the coordinator's log.
+
+        It must if the write is no newer than ``self.revision``, or deploys templates. It must also wait for a
+        newer write that has overwritten one of the awaited values, until the rollout of that write is
+        complete.
+        """
         replaced = (
             write.before.get(key, 0) < self._put_at.get(key, 0) <= self._revision for key in write.keys
         )
@@ -130,13 +141,22 @@ class StoredKeys:
         )
 
     def awaited_by(self, state: ResourceState, member: str) -> list[Write]:
-        """Return the logged writes that matter, and that can change a member's files."""
+        """Return the writes in the coordinator's log that the command waits for, and that can
+        change one host's files.
+
+        ``member`` is the ID of that host's agent in the group.
+        """
         roots, template = state.roots_of(member), state.statuses[member].template
         read = (each for each in state.log.writes if each.is_read_with(roots) or template in each.templates)
         return list(filter(self.awaits, read))
 
     def is_late(self, state: ResourceState, member: str) -> bool:
-        """Whether a member's status is older than the keys, or than a bundle with a write that matters."""
+        """Whether a host's status record is too old to show what has become of the writes that
+        the command waits for.
+
+        That is so if the host has not yet seen the stored keys, or the version of the coordinator's log that
+        sends those writes out. ``member`` is the ID of the host's agent in the group.
+        """
         status = state.statuses[member]
         due = max(1, state.log.withdrawn, *(write.bundle for write in self.awaited_by(state, member)))
         return self.is_behind(status) or (status.bundle < due and not status.is_v2)

@@ -76,9 +76,10 @@ def value_warnings(
 def stopped_values(
     client: Client, prefix: str, report_prefix: str, user: str | None, writes: Iterable[Event]
 ) -> Iterator[str]:
-    """Yield the keys whose earlier values were stopped when these writes replaced them.
+    """Yield the keys for which reverting ``writes`` would bring back a value that was rolled back or undone.
 
-    A stop ends with such a write, so this reads the records as the store had them just before it.
+    Overwriting a stopped value ends the stop, so this reads the rollout records (below ``prefix``) and the
+    hosts' status reports (below ``report_prefix``) as they were just before each write.
     """
     by_revision: defaultdict[int, dict[str, Event]] = defaultdict(dict)
     for write in writes:
@@ -92,7 +93,10 @@ def stopped_values(
 
 
 def _replaces_value_of(client: Client, write: Event, revision: int) -> bool:
-    """Whether a write has replaced the value that its key had at the revision of a stop."""
+    """Whether the value that ``write`` has overwritten is the same that its key had at ``revision``.
+
+    The result is also true if that revision is compacted.
+    """
     with suppress(OutOfRange):  # A stop that has outlasted the history has seen no other value.
         stopped = client.range(write.kv.key, revision=revision).kvs
         return [kv.value for kv in stopped] == ([write.prev_kv.value] if write.prev_kv else [])
@@ -120,7 +124,11 @@ def _failed_values(
 
 
 def _puts(client: Client, span: Span, revision: int, *, is_stored: bool) -> list[KeyValue]:
-    """Return the puts of one revision that are still stored, or else those whose keys have other values."""
+    """Return the keys in the range ``span`` that were written at ``revision``, with the values written then.
+
+    With ``is_stored``, it returns only the keys that have not been written again since. Without it, it
+    returns only those that now have another value or are deleted, and none if the revision is compacted.
+    """
     end = span.range_end or None
     present = client.range(span.key, end).kvs
     if is_stored:
@@ -172,9 +180,11 @@ def held_beside(
     keys: Collection[str],
     revision: int = 0,
 ) -> Iterator[tuple[str, Problem]]:
-    """Yield the held writes that are in the same parts, such as an upstream, as any of ``keys``.
+    """Yield the held writes that affect the same part of a resource, such as an upstream, as any of ``keys``.
 
-    Each comes as (group name, description). The name is "" if hosts hold the write on their own.
+    Each comes as (group name, description). The name is "" if hosts hold the write on their own, not through
+    a group. The sources are the rollout records below ``prefix`` and the status reports below
+    ``report_prefix``, as far as ``user`` may read them. They are read as of ``revision``; 0 means now.
     """
     yield from _held_in_groups(client, prefix, user, keys, revision)
     yield from _held_on_hosts(client, report_prefix, user, keys, revision)

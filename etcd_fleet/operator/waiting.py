@@ -120,7 +120,9 @@ class GroupObserver:
             patience.sleep()
 
     def _stopped_behind(self, group: Group) -> set[str]:
-        """Return the group's hosts whose agents are stopped, and which lack the stored keys."""
+        """Return the group's hosts whose agent is not running, and which may not have applied the
+        keys' current values.
+        """
         return {host for host, report in former_reports(group, self._hosts) if self._stopped.lacks(report)}
 
     def _lost_keys(self, group: Group, awaited: Values) -> list[str]:

@@ -31,8 +31,10 @@ _METHOD, _PATH, _IS_FOLDER, _EXPIRATION = 2, 3, 5, 9
 
 
 def keys_only_in_v2(database: Path, log_folder: Path) -> set[bytes]:
-    """Return the keys that exist only in the v2 API of a stopped etcd, and not in its v3 database. Raises
-    StorageError.
+    """Return the keys without a TTL that a stopped etcd has only in its v2 API, and not in its v3 database.
+
+    ``database`` is the path of etcd's v3 database file, and ``log_folder`` the directory of its
+    raft log. Raises StorageError.
     """
     if not (keys := _lasting_keys(database.parent, log_folder)):
         return keys
@@ -45,10 +47,11 @@ def keys_only_in_v2(database: Path, log_folder: Path) -> set[bytes]:
 
 
 def _lasting_keys(snapshot_folder: Path, log_folder: Path) -> set[bytes]:
-    """Return the names of the v2 keys without a TTL, from etcd's newest snapshot file and the raft log after
-    it.
+    """Return the names of a stopped etcd's v2 keys that have no TTL.
 
-    A logged request counts even if it has failed. Raises DamagedFile or DiskFailed.
+    They are found by reading etcd's newest snapshot file, and replaying the raft log after it. The log does
+    not show whether a write has succeeded, so failed writes are replayed too. Raises DamagedFile or
+    DiskFailed.
     """
     newest = max(snapshot_folder.glob("*.snap"), default=None)
     if newest is None and not any(log_folder.glob(_FIRST_LOG_FILE)):

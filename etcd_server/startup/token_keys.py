@@ -29,9 +29,10 @@ def signed_tokens(auth_token: str) -> JsonWebTokens | None:
 
 
 def _require_pem(content: bytes, path: str) -> None:
-    """Raise ValueError with the file's path if its content is not PEM.
+    """Raise ValueError if ``content``, which was read from the key file at ``path``, is not in PEM format.
 
-    The library's own error does not say whether the public or the private key is at fault.
+    The message names the file, because the error from parsing the key would not say whether the public or the
+    private key is at fault.
     """
     if path and b"-----BEGIN " not in content:
         raise ValueError(f"{path}: expected a key in PEM")

@@ -173,7 +173,7 @@ def outgoing_files(files: TlsFiles) -> dict[str, str]:
 def _system_authorities() -> bytes:
     """Return the CA certificates that OpenSSL trusts on this machine, as PEM text.
 
-    The server's TLS layer refuses an empty list.
+    If there are none, the result is empty, and the server's TLS layer will refuse it.
     """
     import ssl  # both are slow to import, and rarely needed
 

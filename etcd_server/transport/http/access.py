@@ -74,10 +74,10 @@ class AccessRules:
         return None
 
     def _may_be_rebound(self, target: str, headers: Sequence[tuple[str, str]]) -> bool:
-        """Whether a request may be a DNS rebinding attack: a browser asks for data through an unknown public
-        host name.
+        """Whether an HTTP request for the URL path ``target`` may be part of a DNS rebinding attack.
 
-        A stranger may have pointed that name to this member.
+        That is so if a browser asks for data, and the Host header has a public DNS name that this server does
+        not know as its own or as allowed. An attacker may have pointed that name to this server.
         """
         if "*" in self.cors or _WITHOUT_DATA.match(target) or not _may_be_insecure_page(headers):
             return False
@@ -139,9 +139,9 @@ def _is_program(headers: Sequence[tuple[str, str]]) -> bool:
 def _may_be_insecure_page(headers: Sequence[tuple[str, str]]) -> bool:
     """Whether the headers suggest that a browser has sent the request from a page loaded over plain HTTP.
 
-    A browser is recognized by its User-Agent, or by Accept-Language, which a page cannot remove.
-    Sec-Fetch-Mode rules that case out: a page cannot add it, and only Node.js and browsers at secure
-    addresses send it.
+    A browser is recognized by its User-Agent, or by Accept-Language, which a page cannot remove. The result
+    is false if there is a Sec-Fetch-Mode header: a page cannot add that itself, and only Node.js and browsers
+    that talk to a secure address send it.
     """
     names = {name for name, _ in headers}
     is_browser = "accept-language" in names or header_of(headers, "user-agent").startswith("Mozilla/")

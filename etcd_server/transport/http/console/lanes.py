@@ -60,8 +60,10 @@ class Lane:
         self._has_thread = False
 
     def add(self, caller: Hashable, question: Question) -> None:
-        """Queue a request of the console, or answer "busy" if too many are waiting. Starts the worker thread
-        if needed.
+        """Queue a request from the web console, and start the worker thread if it is not running.
+
+        ``caller`` identifies the sender. If that sender has too many requests waiting, or the queue holds too
+        many bytes, the request is answered with "busy" instead.
         """
         with self._changed:
             if len(self._waiting.get(caller, ())) >= _MOST_OF_CALLER or self._waiting_bytes > _MOST_BYTES:
@@ -84,8 +86,9 @@ class Lane:
         process.end()
 
     def _next(self) -> Question | None:
-        """Wait for the next queued request, taking the callers in turn. Returns None after an idle time, to
-        end the thread.
+        """Wait for a queued request and return it. Requests of different senders are taken in turn.
+
+        Returns None if the queue has stayed empty for a while, which tells the worker thread to end.
         """
         with self._changed:
             if not self._changed.wait_for(lambda: self._waiting, _IDLE_S):

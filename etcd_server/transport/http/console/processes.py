@@ -28,7 +28,7 @@ _PROGRAM = "import sys; sys.path[:] = sys.argv[1:]; from etcd_ctl.console.servin
 
 
 def refusal(status: int, code: Code, text: str) -> HttpAnswer:
-    """Return an error in the form of the JSON gateway."""
+    """Return an HTTP error response with a gRPC code and a message, in the format of the JSON gateway."""
     return HttpAnswer(status, [JSON], dump({"code": int(code), "message": text}))
 
 
@@ -42,10 +42,11 @@ class Process:
         self._child: subprocess.Popen[bytes] | None = None
 
     def answer(self, name: str, body: bytes, call: CallGateway) -> HttpAnswer:
-        """Have the child process answer one request of the console. If it fails, end it and return a 503
-        error.
+        """Pass one request from the web console to the child process, and return the HTTP response.
 
-        `call` makes the calls to the store that it asks for. The process limits its own time and memory.
+        `name` is the kind of request, and `body` its JSON. Whenever the child needs to call the store, `call`
+        does that on its behalf. If the child fails, as when it exceeds its time limit, it is ended and the
+        response is a 503 error.
         """
         try:
             return self._converse(name, body, call)
@@ -70,7 +71,7 @@ class Process:
             write_frame(self._child.stdin, result.body, status=result.status)
 
     def end(self) -> int:
-        """End the process, and return its exit status; 0 if there is none."""
+        """End the child process, and return its exit status. Returns 0 if no child has been started."""
         child, self._child = self._child, None
         if child is None:
             return 0

@@ -45,9 +45,10 @@ class Questions:
         self._calls: deque[Callable[[Batch], object]] = deque()
 
     def take(self, name: str, request: Request, exchange: Exchange, batch: Batch) -> None:
-        """Authenticate a request of the console, and then queue it.
+        """Authenticate an HTTP request from the web console, and put it into the queue for its kind, `name`.
 
-        An unauthenticated request gets an error, and starts no thread and no process.
+        If authentication fails, the error is sent at once, so that strangers cannot make the server start a
+        worker thread or a child process.
         """
         caller = request.caller()
 
@@ -65,8 +66,9 @@ class Questions:
         exchange.ask(batch, _FOR_ANY_USER, rpc_pb2.StatusRequest(), checked, caller)
 
     def resume(self, batch: Batch) -> None:
-        """Add the calls to the store that the console's processes have queued to this batch of the event
-        loop.
+        """Start the calls to the store that the console's child processes are waiting for.
+
+        The calls are added to `batch`, the work that the server's event loop does in its current turn.
         """
         while self._calls:
             self._calls.popleft()(batch)
@@ -74,10 +76,12 @@ class Questions:
     def _call(
         self, question: Request, exchange: Exchange, caller: Caller, path: str, body: bytes, note: str
     ) -> HttpAnswer:
-        """Make one call to the store for the console's process, as the user `caller`, and wait for its HTTP
-        answer.
+        """Make one call to the store on behalf of a console child process, wait for it, and
+        return the HTTP response.
 
-        It runs in a queue's worker thread. Only the engine's part of the call runs in the event loop.
+        `path` and `body` are those of a call to the JSON gateway, and `note` is the comment to record with a
+        write. The call has the permissions of `caller`, the user who has sent the console request `question`.
+        This method runs in a worker thread, and hands only the call itself to the event loop.
         """
         call = gateway.decode(question._replace(path=path, headers=(), body=body), self._max_message_bytes)
         if isinstance(call, HttpAnswer):
