@@ -271,7 +271,8 @@ export const CHINESE = {
   "Restore the keys": "恢复键",
   "Show all groups": "显示所有分组",
   "You lack the permission to read {prefix}": "您没有读取 {prefix} 的权限",
-  "These held or undone values go out again too: {keys}": "这些被搁置或已撤销的值也会再次发布：{keys}",
+  "These waiting values are tried again together with this change: {keys}":
+    "这些等待中的值将与此变更一起重试：{keys}",
   "Needs attention": "需要处理",
   held: "已搁置",
   "parts are held": "部分配置已搁置",

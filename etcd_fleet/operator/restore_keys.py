@@ -231,17 +231,17 @@ def _is_resealed(state: ResourceState, key: str, before: Entry | None, after: En
     """Whether a key's value ``after`` seems to be the same secret as its value ``before``, only
     encrypted anew.
 
-    That is assumed if both are sealed (encrypted) values of the same length, and the coordinator's log in
-    ``state`` shows that the later write was passed on to the hosts, and did not stay held back.
+    Only the hosts can open the values. So both must be sealed and of the same length, and the later write
+    must have become part of the last good state without a rollout, which shows that it has changed no file.
     """
     if before is None or after is None:
         return False
     lines = (before.value.strip(), after.value.strip())
-    is_accepted = any(
-        write.values.get(key) == after.mod_revision and (write.bundle or write.undone)
+    has_changed_no_file = any(
+        write.values.get(key) == after.mod_revision and (write.stable or write.undone)
         for write in state.log.writes
-    )
-    return is_accepted and len(lines[0]) == len(lines[1]) and all(map(has_sealed_text, lines))
+    ) and all(change.revision != after.mod_revision for each in state.rollouts() for change in each.changes)
+    return has_changed_no_file and len(lines[0]) == len(lines[1]) and all(map(has_sealed_text, lines))
 
 
 def restore_keys(

@@ -177,6 +177,15 @@ def test_an_undo_holds_although_the_undone_secret_was_sealed_again(site, fleet, 
     assert site.value() == good
 
 
+def test_an_undo_keeps_a_later_secret_of_the_same_length(site, fleet):
+    fleet.run("h01", "secret", "add", site.old)
+    for secret in (OLD, NEW, NEW[::-1]):
+        site.ctl(f"put {KEY} --seal --wait", secret)
+    latest = site.value()
+    said = site.ctl("rollout undo web --yes --resource app --rollout 3 --keys", status=1)
+    assert "written after rollout app #3" in said and site.value() == latest
+
+
 def test_an_older_or_stopped_agent_counts_as_unable(site):
     with Client(site.url) as client:
         client.put("/_agents/status/old1/app", json.dumps({"state": "APPLIED", "keys": ["/app/db"]}))

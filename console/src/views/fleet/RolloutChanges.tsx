@@ -67,7 +67,9 @@ export function UndoneWarning({ keys }: { keys: Bytes[] }) {
   const returning = effects.value?.returning ?? [];
   return returning.length ? (
     <p class="note warn">
-      {t("These held or undone values go out again too: {keys}", { keys: named(returning) })}
+      {t("These waiting values are tried again together with this change: {keys}", {
+        keys: named(returning),
+      })}
     </p>
   ) : null;
 }
