@@ -132,6 +132,12 @@ class GroupLog(SparseRecord):
         wholes = (part if part.templates else self.log.whole(part) for part in self.holds)
         return tuple(replace(part, changes=tuple(map(as_change, part.changes))) for part in wholes)
 
+    @cached_property
+    def transient(self) -> set[str]:
+        """The keys that pending writes have created and deleted again, so that nothing has changed."""
+        last = {key: at for write in self.pending for key, at in write.values.items()}
+        return {key for key, at in self.left_out_of(()).items() if not at and not last[key]}
+
     def keys(self, patterns: Patterns = ()) -> Keys:
         """Return the pending writes as the rules in ``bundles.py`` take them. Revisions stand for values."""
         after = {key: at for write in self.pending for key, at in write.values.items()}

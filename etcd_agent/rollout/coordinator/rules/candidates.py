@@ -216,7 +216,8 @@ def writes_of_rollout(decision: Decision) -> list[Write]:
 def describing(decision: Decision, progress: Progress, writes: Sequence[Write]) -> Progress:
     """Return the record of a rollout with these writes added to what people are told of it."""
     last = {key: write for write in writes for key in write.keys}
-    keys = dict.fromkeys(sorted({*progress.keys, *last}))
+    written = {*progress.keys, *last}
+    keys = dict.fromkeys(sorted((written - decision.log.transient) or written))
     roots = (root for root, own in sorted(by_root(keys, decision.bases).items()) if own)
     texts = {*progress.templates, *(text_hash(name) for write in writes for name in write.templates)}
     return replace(

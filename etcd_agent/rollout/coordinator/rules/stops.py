@@ -34,6 +34,7 @@ def stop(
     replaced = {key for key, revision in last.items() if revision not in revisions}
     stopped = [part for part in log.holds if part.is_stopped]
     suspected = bundles.suspects(writes, keys, failing, frozenset()) - replaced - keys_of(stopped)
+    suspected = (suspected - log.transient) or suspected
     common = replace(common, rollout=decision.progress.number, revision=decision.group.revision)
     parts = [
         replace(part, changes=tuple(map(as_change, part.changes)), revision=common.revision, patterns=())
