@@ -94,6 +94,13 @@ def a_write_that_has_run_is_not_stopped_with_a_template(world):
     world.expect(values, "a good write is stopped with the template")
 
 
+def a_refused_write_keeps_no_template_back(world):
+    world.write(b="typo")
+    world.deploy("template", world.hosts)
+    world.expect({"template": world.template}, "the template waits with the write")
+    assert not world.operator.is_applied()
+
+
 def a_fix_reaches_the_hosts_one_by_one(world):
     world.deploy("bad template", world.hosts)
     world.settle(8)
@@ -220,6 +227,7 @@ STORIES = {
         writes_pass_a_bad_template,
         no_template_takes_an_undone_value_along,
         a_write_that_has_run_is_not_stopped_with_a_template,
+        a_refused_write_keeps_no_template_back,
         a_fix_reaches_the_hosts_one_by_one,
         a_retry_sends_a_stopped_template_out,
     ),

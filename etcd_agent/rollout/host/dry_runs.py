@@ -20,7 +20,7 @@ from etcd_fleet.protocol.bundles import Keys, Log
 from etcd_fleet.protocol.codes import ApplyKind, State
 from etcd_fleet.protocol.group_log import Write
 from etcd_fleet.protocol.holds import Holds, linked
-from etcd_fleet.protocol.records import HeldPart
+from etcd_fleet.protocol.records import TEMPLATES, Change, HeldPart
 
 _REFUSED = (State.FAILED, State.WAITING_PROBE)
 _MOST_WRITES = 5
@@ -60,10 +60,12 @@ class PartTester:
 
     def refused(self, wanted: HostVersion, new: Sequence[Write], error: AgentError) -> Holds:
         """Return the parts of the ``new`` writes for which the wanted bundle is refused, with the causes."""
-        keys = self._versions.log.keys(wanted.patterns)
-        search = _Search(Log(tuple(new)), keys, wanted.resource)
+        keys, stable = self._versions.log.keys(wanted.patterns), self._versions.stable
+        deployment = (Change(keys=(TEMPLATES,)),) if stable and stable.template != wanted.template else ()
+        search = _Search(Log((*new, *deployment)), keys, wanted.resource)
         dry_run = partial(self._without_held, new, probes=isinstance(error, ProbeError))
-        if not Refusals(search, dry_run).hold_refused(error):  # A guard judges all keys together.
+        is_explained = Refusals(search, dry_run).hold_refused(error)
+        if not (is_explained or deployment):  # A guard judges all keys together.
             cause = failure_text(error, wanted.resource)
             search.hold(
                 replace(part, state=State.FAILED, cause=cause) for part in bundles.separable(new, keys)

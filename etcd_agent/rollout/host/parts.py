@@ -56,8 +56,6 @@ class HostParts:
         lacking = versions.new_writes(running.entries, wanted.entries)
         new = [write for write in versions.carried if write in lacking] or versions.carried
         if isinstance(result, AgentError):
-            if versions.stable.template != wanted.template:
-                return ()  # The templates may be at fault, and no service is harmed by testing all again.
             parts = self._tester.refused(wanted, new, result)
         else:
             cause = failure_text(result, wanted.resource) or result.findings.service
