@@ -66,7 +66,8 @@ def undo_targets(group: Group, chosen: Sequence[Progress]) -> UndoTargets:
 
 def undo_request(group: Group, resource: str, to: int, *, by: str, is_whole: bool) -> RolloutRequest:
     """Return the request that takes a resource back to the state after rollout ``to``."""
-    return RolloutRequest(rollout=group.resources[resource].progress.number, by=by, to=to, is_whole=is_whole)
+    state = group.resources[resource]
+    return RolloutRequest(state.progress.number, by=by, to=to, is_whole=is_whole, revision=state.log.revision)
 
 
 def _goes_with(rollout: Progress, undone: Progress) -> bool:

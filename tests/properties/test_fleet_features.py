@@ -11,7 +11,10 @@ from dataclasses import replace
 import pytest
 
 from etcd_agent.apply.service import probes
+from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.undo import plan_undo, request_undo
 from tests.properties.fleet_features import FEATURES, simulate
+from tests.properties.fleet_host import PATHS
 from tests.properties.fleet_programs import FAILOVER_S
 from tests.properties.fleet_world import URGENT
 
@@ -305,6 +308,18 @@ def test_a_repair_of_the_files_loses_no_retry():
     world.retry()
     world.run(40)
     assert len(world.loads[value]) == 2
+
+
+def test_an_undo_stops_no_write_that_came_after_its_listing():
+    world = FEATURES["plain"](0, has_parts=False, hosts=2)
+    listed = world.write(b="good")["b"]
+    world.time_until(lambda: listed in world.values("b"), 30)
+    group = read_group(world.client, PATHS)
+    correction = world.write(b="good")
+    world.run(2)
+    world.has_undone = True
+    request_undo(world.client, group, plan_undo(group, None, None), by="ann")
+    world.expect(correction, "the correction is stopped")
 
 
 def test_a_bug_that_is_planted_in_the_applier_is_found(monkeypatch):

@@ -6,6 +6,7 @@ out, and begins again when an operator retries it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Set
 from dataclasses import replace
 
@@ -83,7 +84,10 @@ def _stop_undone(
         revisions.update(
             write.revision for write in own if write.templates or write.bundle <= progress.bundle
         )
-        listed = [write for write in decision.log.pending if write.revision in revisions]
+        # The record of a rollout can get further writes after the person has read it.
+        newest = request.revision or math.inf
+        known = (write for write in decision.log.pending if write.templates or write.revision <= newest)
+        listed = [write for write in known if write.revision in revisions]
         # A later value that has changed no file, such as a secret that is sealed anew, is the same mistake.
         keys = {key for write in listed for key in write.keys}
         silent = (each for each in decision.log.pending if each.undone and not each.rollout)
