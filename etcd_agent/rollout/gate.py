@@ -312,7 +312,7 @@ class FleetGate:
     def _take_assignment(self, kv: KeyValue | None) -> None:
         """Give the member its assignment, wake the passes that wait, and plan a campaign if it has none."""
         if previous := self._member.assignment:
-            self._group_size = _members_of(previous)
+            self._group_size = previous.members
         self._member.take_assignment(kv)
         if self._member.assignment is None:
             self._campaign_at = time.monotonic() + _campaign_delay_s(previous)
@@ -375,11 +375,6 @@ class FleetGate:
         self._campaign_at = time.monotonic() + _CAMPAIGN_S + spread_s * random.random()
 
 
-def _members_of(assignment: Assignment) -> int:
-    """Return the size of the group, rounded up to a power of two; at most 4,096."""
-    return 1 << min(assignment.size, 12)
-
-
 def _campaign_delay_s(lost: Assignment | None) -> float:
     """Return a random delay before a campaign: up to about 2 ms for each member, and at most 5 s.
 
@@ -387,4 +382,4 @@ def _campaign_delay_s(lost: Assignment | None) -> float:
     """
     if lost is None:
         return 0.0
-    return random.random() * min(5.0, 0.002 * _members_of(lost))
+    return random.random() * min(5.0, 0.002 * lost.members)

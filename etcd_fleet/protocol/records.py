@@ -513,3 +513,8 @@ class Assignment(SparseRecord):
     protocol: int = 0
     guidance: Mapping[str, Guidance] = field(default_factory=dict, kw_only=True)
     """The guidance for each resource that needs any."""
+
+    @property
+    def members(self) -> int:
+        """The size of the group, rounded up to a power of two; at most 4,096."""
+        return 1 << min(self.size, 12)

@@ -5,12 +5,14 @@ The short stories have the same oracle, and show that no kind of resource or cha
 
 from __future__ import annotations
 
+import math
 import os
 from dataclasses import replace
 
 import pytest
 
 from etcd_agent.apply.service import probes
+from etcd_agent.rollout.host.log_copy import LogCopy
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.undo import plan_undo, request_undo
 from tests.properties.fleet_features import FEATURES, simulate
@@ -320,6 +322,20 @@ def test_an_undo_stops_no_write_that_came_after_its_listing():
     world.has_undone = True
     request_undo(world.client, group, plan_undo(group, None, None), by="ann")
     world.expect(correction, "the correction is stopped")
+
+
+@pytest.mark.parametrize(("members", "readings"), [(3, 11), (300, 5), (3000, 3)])
+def test_hosts_of_a_large_group_ask_less_often_for_a_write_that_is_not_logged(members, readings, monkeypatch):
+    world, calls = FEATURES["plain"](0, has_parts=False, hosts=2), []
+    (host,) = (each for each in world.hosts if each.coordinator is None)
+    for each in world.hosts:
+        each.paused_until = 0 if each is host else math.inf
+    host.member.assignment = replace(host.member.assignment, size=members.bit_length())
+    read = LogCopy.read
+    monkeypatch.setattr(LogCopy, "read", lambda *arguments: calls.append(read(*arguments)))
+    world.write(b="good")
+    world.run(3)
+    assert len(calls) == readings
 
 
 def test_a_bug_that_is_planted_in_the_applier_is_found(monkeypatch):

@@ -142,6 +142,8 @@ class Membership:
         tracked = self.tracked[resource.name]
         tracked.begin_pass(resource)
         tracked.reconciler.unmet_requirements = self._unmet_requirements(resource)
+        if self.assignment is not None:
+            tracked.reconciler.group_size = self.assignment.members
         return tracked.reconciler
 
     def ask(self, name: str) -> None:

@@ -39,6 +39,8 @@ logger = logging.getLogger(__name__)
 
 _WAITS_S = (0.01, 0.02, 0.04, 0.08, 0.15)
 """The pauses between readings of a log that lacks the newest keys."""
+_READINGS_PER_S = 5000
+"""A whole group should read its log no more often than this, because the coordinator needs the store too."""
 _NOT_LOGGED = "the coordinator of the group has not read the newest keys yet"
 _NOT_CUT = "newer writes wait for their rollout"
 _GONE = "the store no longer has the last good keys"
@@ -62,6 +64,15 @@ class _Postponed(Exception):
         self.result = result
 
 
+def _pauses_s(members: int) -> list[float]:
+    """Return ``_WAITS_S`` with those pauses joined that are too short for a group of this size.
+
+    All members see a write at the same moment, and wait for the same log.
+    """
+    short = [pause_s for pause_s in _WAITS_S if pause_s < members / _READINGS_PER_S]
+    return [sum(short), *_WAITS_S[len(short) :]] if short else list(_WAITS_S)
+
+
 class Reconciler:
     """The passes of one resource on this host."""
 
@@ -73,6 +84,8 @@ class Reconciler:
         self._clock = clock
         self.unmet_requirements: dict[str, bool] = {}
         """The required resources that lack their bundles, each with its ``is_at_base``."""
+        self.group_size = 0
+        """About how many members the group has."""
         self.is_at_base = False
         """The last pass has done all but the change, which waits or is refused."""
         self.awaits_group = False
@@ -214,7 +227,7 @@ class Reconciler:
                 return
             records.name_keys(versions)
             agent.tell_coordinator(through_store)
-            for pause_s in _WAITS_S if is_new and not has_urgent_news else ():
+            for pause_s in _pauses_s(self.group_size) if is_new and not has_urgent_news else ():
                 if self._is_log_behind:
                     agent.sleep(pause_s)
                     self._read()
