@@ -66,8 +66,9 @@ def undo_targets(group: Group, chosen: Sequence[Progress]) -> UndoTargets:
 
 def undo_request(group: Group, resource: str, to: int, *, by: str, is_whole: bool) -> RolloutRequest:
     """Return the request that takes a resource back to the state after rollout ``to``."""
-    state = group.resources[resource]
-    return RolloutRequest(state.progress.number, by=by, to=to, is_whole=is_whole, revision=state.log.revision)
+    rollout = group.resources[resource].progress.number
+    seen = max(state.log.revision for state in group.resources.values())  # Resources can share a write.
+    return RolloutRequest(rollout, by=by, to=to, is_whole=is_whole, revision=seen)
 
 
 def _goes_with(rollout: Progress, undone: Progress) -> bool:

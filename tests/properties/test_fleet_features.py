@@ -322,6 +322,10 @@ def test_an_undo_stops_no_write_that_came_after_its_listing():
     world.has_undone = True
     request_undo(world.client, group, plan_undo(group, None, None), by="ann")
     world.expect(correction, "the correction is stopped")
+    (undone,) = (
+        each for each in read_group(world.client, PATHS).resources["app"].rollouts() if each.is_undone
+    )
+    assert undone.changes == group.resources["app"].progress.changes
 
 
 @pytest.mark.parametrize(("members", "readings"), [(3, 11), (300, 5), (3000, 3)])

@@ -37,9 +37,13 @@ def begin_if_requested(decision: Decision) -> bool:
     completed = [write for write in decision.log.writes if write.stable and write.rollout > to]
     if not completed and not before.is_open:
         return False
-    own = [*completed, *candidates.writes_of_rollout(decision)]
+    # A rollout can get further writes after the sender has read it. They are not undone.
+    seen = request.revision or math.inf
+    carried = (it for it in candidates.writes_of_rollout(decision) if it.templates or it.revision <= seen)
+    own = [*completed, *carried]
     _take_back(decision, min((write.stable for write in completed), default=decision.next_number))
-    progress = before
+    changes = tuple(each for each in before.changes if not each.keys or each.revision <= seen)
+    progress = replace(before, changes=changes)
     if not before.is_open_or_completed:  # That rollout keeps its result, and the undo gets a number.
         now, newest = decision.context.now, max(write.revision for write in own)
         progress = Progress(
@@ -84,10 +88,7 @@ def _stop_undone(
         revisions.update(
             write.revision for write in own if write.templates or write.bundle <= progress.bundle
         )
-        # The record of a rollout can get further writes after the person has read it.
-        newest = request.revision or math.inf
-        known = (write for write in decision.log.pending if write.templates or write.revision <= newest)
-        listed = [write for write in known if write.revision in revisions]
+        listed = [write for write in decision.log.pending if write.revision in revisions]
         # A later value that has changed no file, such as a secret that is sealed anew, is the same mistake.
         keys = {key for write in listed for key in write.keys}
         silent = (each for each in decision.log.pending if each.undone and not each.rollout)
