@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import heapq
+from itertools import islice
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.stops import testers
@@ -21,15 +21,15 @@ def guide_members(decision: Decision) -> None:
         is_asked = (
             status.is_quiet and group.revision_of(group.paths.status(decision.resource, member)) < requested
         )
-        guidance = Guidance(
-            bundle=_bundle_to_read(decision, member, is_asked=is_asked),
-            refresh=requested if is_asked else 0,
-            tests=tests.get(member, ()),
-            promotion=decision.asked_for_health.get(member, 0),
-            watches_health=member in watchers,
-        )
-        if guidance != Guidance():
-            decision.guidance[member] = guidance
+        bundle = _bundle_to_read(decision, member, is_asked=is_asked)
+        if bundle or is_asked or member in tests or member in watchers or member in decision.asked_for_health:
+            decision.guidance[member] = Guidance(
+                bundle=bundle,
+                refresh=requested if is_asked else 0,
+                tests=tests.get(member, ()),
+                promotion=decision.asked_for_health.get(member, 0),
+                watches_health=member in watchers,
+            )
 
 
 def _bundle_to_read(decision: Decision, member: str, *, is_asked: bool) -> int:
@@ -56,19 +56,15 @@ def _bundle_to_read(decision: Decision, member: str, *, is_asked: bool) -> int:
     return needed if needed > status.bundle else 0
 
 
-def _watchers(decision: Decision) -> list[str]:
+def _watchers(decision: Decision) -> set[str]:
     """Return the few hosts that should keep running health checks while a rollout is open.
 
-    They are the ones that finished the bake time first, because a slow fault shows there first.
+    They are the ones that were exposed first and have baked, because a slow fault shows there first.
     """
     progress, exposures = decision.progress, decision.stored.exposures
     if not progress.is_open or progress.is_undone:
-        return []
-
-    def baked_at(member: str) -> int:
-        return decision.group.revision_of(decision.paths.exposure(decision.resource, member))
-
+        return set()
     baked = (
-        member for member in decision.observed.statuses.keys() & exposures if exposures[member].has_baked
+        member for member, it in exposures.items() if it.has_baked and member in decision.observed.statuses
     )
-    return heapq.nsmallest(MOST_NAMES, baked, key=baked_at)
+    return set(islice(baked, MOST_NAMES))

@@ -34,11 +34,11 @@ def settings_in_force(group: Group, resource: str) -> SettingsInForce:
 
     in_force = _shared_values(settings)
     others = {own for own, wish in wishes.items() if _shared_values(wish) != in_force}
-    overruled = {group.members[member].host for member, status in statuses.items() if status.policy in others}
+    overruled = (group.members[member].host for member, status in statuses.items() if status.policy in others)
     do_hosts_differ = len(set(map(_shared_values, wishes.values()))) > 1
     return SettingsInForce(
         settings,
-        overruled=tuple(sorted(overruled)[:MOST_NAMES]) if do_hosts_differ else (),
+        overruled=tuple(sorted(set(overruled))[:MOST_NAMES]) if do_hosts_differ else (),
         other_templates=_other_templates(group, resource),
     )
 
