@@ -413,6 +413,8 @@ class RolloutRequest:
     """For an undo after a late failure: its error."""
     is_forced: bool = field(default=False, kw_only=True)
     """For an undo: hosts go back although the old values fail their probes."""
+    revision: int = field(default=0, kw_only=True)
+    """For an undo: the sender has seen the writes up to this revision, and no later one is undone. 0: all."""
 
     @property
     def is_by_person(self) -> bool:
@@ -511,3 +513,8 @@ class Assignment(SparseRecord):
     protocol: int = 0
     guidance: Mapping[str, Guidance] = field(default_factory=dict, kw_only=True)
     """The guidance for each resource that needs any."""
+
+    @property
+    def members(self) -> int:
+        """The size of the group, rounded up to a power of two; at most 4,096."""
+        return 1 << min(self.size, 12)

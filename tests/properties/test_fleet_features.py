@@ -5,13 +5,18 @@ The short stories have the same oracle, and show that no kind of resource or cha
 
 from __future__ import annotations
 
+import math
 import os
 from dataclasses import replace
 
 import pytest
 
 from etcd_agent.apply.service import probes
+from etcd_agent.rollout.host.log_copy import LogCopy
+from etcd_fleet.operator.queries import read_group
+from etcd_fleet.operator.undo import plan_undo, request_undo
 from tests.properties.fleet_features import FEATURES, simulate
+from tests.properties.fleet_host import PATHS
 from tests.properties.fleet_programs import FAILOVER_S
 from tests.properties.fleet_world import URGENT
 
@@ -92,6 +97,13 @@ def a_write_that_has_run_is_not_stopped_with_a_template(world):
     world.time_until(lambda: values["b"] in world.values("b"), 30)
     world.deploy("bad template", world.hosts)
     world.expect(values, "a good write is stopped with the template")
+
+
+def a_refused_write_keeps_no_template_back(world):
+    world.write(b="typo")
+    world.deploy("template", world.hosts)
+    world.expect({"template": world.template}, "the template waits with the write")
+    assert not world.operator.is_applied()
 
 
 def a_fix_reaches_the_hosts_one_by_one(world):
@@ -220,6 +232,7 @@ STORIES = {
         writes_pass_a_bad_template,
         no_template_takes_an_undone_value_along,
         a_write_that_has_run_is_not_stopped_with_a_template,
+        a_refused_write_keeps_no_template_back,
         a_fix_reaches_the_hosts_one_by_one,
         a_retry_sends_a_stopped_template_out,
     ),
@@ -297,6 +310,36 @@ def test_a_repair_of_the_files_loses_no_retry():
     world.retry()
     world.run(40)
     assert len(world.loads[value]) == 2
+
+
+def test_an_undo_stops_no_write_that_came_after_its_listing():
+    world = FEATURES["plain"](0, has_parts=False, hosts=2)
+    listed = world.write(b="good")["b"]
+    world.time_until(lambda: listed in world.values("b"), 30)
+    group = read_group(world.client, PATHS)
+    correction = world.write(b="good")
+    world.run(2)
+    world.has_undone = True
+    request_undo(world.client, group, plan_undo(group, None, None), by="ann")
+    world.expect(correction, "the correction is stopped")
+    (undone,) = (
+        each for each in read_group(world.client, PATHS).resources["app"].rollouts() if each.is_undone
+    )
+    assert undone.changes == group.resources["app"].progress.changes
+
+
+@pytest.mark.parametrize(("members", "readings"), [(3, 11), (300, 5), (3000, 3)])
+def test_hosts_of_a_large_group_ask_less_often_for_a_write_that_is_not_logged(members, readings, monkeypatch):
+    world, calls = FEATURES["plain"](0, has_parts=False, hosts=2), []
+    (host,) = (each for each in world.hosts if each.coordinator is None)
+    for each in world.hosts:
+        each.paused_until = 0 if each is host else math.inf
+    host.member.assignment = replace(host.member.assignment, size=members.bit_length())
+    read = LogCopy.read
+    monkeypatch.setattr(LogCopy, "read", lambda *arguments: calls.append(read(*arguments)))
+    world.write(b="good")
+    world.run(3)
+    assert len(calls) == readings
 
 
 def test_a_bug_that_is_planted_in_the_applier_is_found(monkeypatch):

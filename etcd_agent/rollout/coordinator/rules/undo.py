@@ -6,6 +6,7 @@ out, and begins again when an operator retries it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Set
 from dataclasses import replace
 
@@ -36,9 +37,13 @@ def begin_if_requested(decision: Decision) -> bool:
     completed = [write for write in decision.log.writes if write.stable and write.rollout > to]
     if not completed and not before.is_open:
         return False
-    own = [*completed, *candidates.writes_of_rollout(decision)]
+    # A rollout can get further writes after the sender has read it. They are not undone.
+    seen = request.revision or math.inf
+    carried = (it for it in candidates.writes_of_rollout(decision) if it.templates or it.revision <= seen)
+    own = [*completed, *carried]
     _take_back(decision, min((write.stable for write in completed), default=decision.next_number))
-    progress = before
+    changes = tuple(each for each in before.changes if not each.keys or each.revision <= seen)
+    progress = replace(before, changes=changes)
     if not before.is_open_or_completed:  # That rollout keeps its result, and the undo gets a number.
         now, newest = decision.context.now, max(write.revision for write in own)
         progress = Progress(
