@@ -8,15 +8,18 @@ import glob
 import io
 import os
 import re
+import time
 from collections.abc import Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from etcd_agent.containers import entry_point, privileged
 from etcd_agent.containers.container import Container
+from etcd_agent.disk.files import Signature, signature_of
 from etcd_agent.disk.mounts import moved
 from etcd_agent.errors import ReloadError
 
 _MOST_LINKS = 40
+_READ_BYTES = 1 << 16
 _MISSING = re.compile(r"(?i)no such (?:file|container:path)|could not find the file")
 
 
@@ -37,8 +40,19 @@ class HostFiles:
 
     def read(self, path: str) -> bytes:
         """Return a file's content. Raises OSError."""
-        with open(path, "rb", buffering=0) as file:  # pathlib is slow for thousands of files.
-            return file.read()
+        descriptor = os.open(path, os.O_RDONLY)  # A file object doubles the time for a small file.
+        try:
+            return b"".join(iter(partial(os.read, descriptor, _READ_BYTES), b""))
+        finally:
+            os.close(descriptor)
+
+    def signature(self, path: str) -> Signature | None:
+        """Return what stays the same while the file does; None if that cannot be promised."""
+        now_ns = time.time_ns()
+        try:
+            return signature_of(os.stat(path), now_ns)
+        except OSError:
+            return None
 
     def exists(self, path: str) -> bool:
         return os.path.exists(path)
@@ -73,6 +87,9 @@ class ContainerFiles(HostFiles):
         if (content := self._of_image(path).get("")) is None:
             raise FileNotFoundError(errno.ENOENT, f"the container {self._container.name} has no such file")
         return content
+
+    def signature(self, path: str) -> None:
+        return None
 
     def exists(self, path: str) -> bool:
         on_host = self.on_host(path)

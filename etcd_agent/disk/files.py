@@ -81,7 +81,9 @@ class FileSystem:
     def step(self, what: str, path: str) -> None:
         """A hook that is called before each change; ``what`` names it."""
 
-    def read(self, path: str, *, with_attributes: bool = False) -> FileState | None:
+    def read(
+        self, path: str, *, with_attributes: bool = False, only_first_line: bool = False
+    ) -> FileState | None:
         """The regular file at ``path``, or None if there is none, or only another user's link."""
         flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOFOLLOW
         try:
@@ -97,8 +99,8 @@ class FileSystem:
             status = os.fstat(descriptor)
             if not stat.S_ISREG(status.st_mode):
                 raise FilesError(f"{path}: not a regular file")
-            with open(descriptor, "rb", buffering=0, closefd=False) as file:
-                content = file.readall()
+            with open(descriptor, "rb", buffering=-1 if only_first_line else 0, closefd=False) as file:
+                content = file.readline() if only_first_line else file.read()
             kept = tuple(attributes.read(descriptor).items()) if with_attributes else ()
         except OSError as error:
             raise FilesError(f"{path}: cannot be read: {error.strerror}") from error
@@ -580,11 +582,22 @@ def _signatures(place: paths.Place, above: str, files: Iterable[str]) -> Iterato
             status = os.lstat(path[start:], dir_fd=directory)
         except OSError:
             continue
-        ctime_ns = status.st_ctime_ns
-        is_settled = now_ns - ctime_ns > (_TICK_NS if ctime_ns % _SECOND_NS else _COARSE_TICK_NS)
-        if is_settled and stat.S_ISREG(status.st_mode):
-            # The first seven: mode, inode, device, links, owner, group and size.
-            yield path, (folder, ctime_ns, status.st_mtime_ns, *status[:7])
+        if signature := signature_of(status, now_ns, folder):
+            yield path, signature
+
+
+def signature_of(status: os.stat_result, now_ns: int, folder: str = "") -> Signature | None:
+    """Return the signature of a file whose status was taken after ``now_ns``, as in ``signatures``."""
+    ctime_ns = status.st_ctime_ns
+    is_settled = now_ns - ctime_ns > (_TICK_NS if ctime_ns % _SECOND_NS else _COARSE_TICK_NS)
+    if not is_settled or not stat.S_ISREG(status.st_mode):
+        return None
+    return (
+        folder,
+        ctime_ns,
+        status.st_mtime_ns,
+        *status[:7],
+    )  # mode, inode, device, links, owner, group, size
 
 
 def _own_status(path: str) -> os.stat_result | None:

@@ -95,9 +95,9 @@ class Generations:
         """Whether an undamaged generation has the content with this hash."""
         for number in self.numbers():
             with suppress(FilesError):
-                saved = self._files.read(f"{self._directory}/{number}{_SUFFIX}")
+                saved = self._files.read(f"{self._directory}/{number}{_SUFFIX}", only_first_line=True)
                 # Searching the index is much faster than parsing it.
-                may_have = saved is None or files_hash.encode() in io.BytesIO(saved.content).readline()
+                may_have = saved is None or files_hash.encode() in saved.content
                 if may_have and self.read(number).content.hash == files_hash:
                     return True
         return False

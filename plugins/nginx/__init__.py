@@ -280,7 +280,7 @@ def agent_sites(
     if settings is None:
         return None
     invocation = None if resource.reload.container else partial(_invocation, resource, settings)
-    return sites.describe(Configuration(settings.conf, files, removed), invocation)
+    return sites.describe(Configuration.shared(settings.conf, files, removed), invocation)
 
 
 @hookimpl
@@ -297,7 +297,7 @@ def agent_access(
     planned = list(web_service.destinations(resource, NAME))
     planned += (Access(Use.BIND, port, "plugins.nginx.marker") for port in web_service.ports(settings.marker))
     planned += web_service.path_access(Use.STORE, settings.caches, "plugins.nginx.caches")
-    return access.of_service(Configuration(settings.conf, files, removed), invocation, *planned)
+    return access.of_service(Configuration.shared(settings.conf, files, removed), invocation, *planned)
 
 
 @hookimpl
@@ -369,7 +369,7 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | list[Problem
         if not (workers := [worker.pid for worker in process.workers(master) if not worker.leaving]):
             return Problem("nginx has no worker that accepts connections")
     if resource.has_whole_files:
-        configuration = Configuration(settings.conf)
+        configuration = Configuration.shared(settings.conf)
         closed = whole_files.unreadable_files(configuration, applied, workers[0]) if workers else ()
         return [*rehearsing.problems(resource, applied, sites.describe(configuration, None)), *closed] or None
     expected = _expected_marker(applied) if settings.marker else None

@@ -45,7 +45,7 @@ def real_directives(configuration: Configuration) -> list[Directive]:
 
 
 def _accesses(configuration: Configuration, invocation: Invocation) -> Iterator[Access]:
-    directives = real_directives(configuration)
+    directives = configuration.derived(real_directives)
     upstreams = {(block.context, block.arguments[0].lower()) for block in directives if block.is_upstream}
     yield from (Access(Use.READ, file.path) for file in configuration.files.values())
     for directive in directives:

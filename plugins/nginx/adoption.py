@@ -85,7 +85,7 @@ def propose(
         settings["conf"] = conf
         nginx = replace(nginx, conf=conf)
     settings |= _settings_of_master(nginx, given) if is_on_host else {}
-    configuration = Configuration(nginx.conf)
+    configuration = Configuration.shared(nginx.conf)
     directives = list(configuration.directives())
     upstreams = _upstreams(configuration, directives)
     proposal = _Proposal(configuration, keys, generated, upstreams)
@@ -164,7 +164,7 @@ def propose_guards(nginx: Nginx, resource: Resource) -> Adoption | None:
     """Return the settings and checks for a user's own templates; None if no nginx includes their files."""
     dests = {os.path.realpath(template.dest) for template in resource.templates}
     for conf in filter(_is_trusted, dict.fromkeys([*nginx.running_confs(), nginx.conf])):
-        configuration, reader = Configuration(conf), replace(nginx, conf=conf)
+        configuration, reader = Configuration.shared(conf), replace(nginx, conf=conf)
         if not dests <= configuration.files.keys():
             continue
         settings = {"conf": conf, **_settings_of_master(reader, ())}
@@ -186,7 +186,7 @@ def propose_for_whole_files(nginx: Nginx, resource: Resource) -> Adoption | None
     is_on_host = not surroundings.is_container()
     confs = filter(_is_trusted, dict.fromkeys([*nginx.running_confs(), nginx.conf])) if is_on_host else ()
     for conf in confs if is_on_host else [nginx.conf]:
-        configuration, reader = Configuration(conf), replace(nginx, conf=conf)
+        configuration, reader = Configuration.shared(conf), replace(nginx, conf=conf)
         if whole_files.is_read(configuration, resource):
             given = resource.settings(fields.PLUGIN) or {}
             settings = {"conf": conf, **_settings_of_master(reader, given)} if is_on_host else {}
@@ -211,7 +211,7 @@ def _with_health_checks(
     if nginx.master() is None:
         return replace(adoption, unchecked=tuple(f"upstream {name}: nginx is not running" for name in names))
     # In the edited files, adopted addresses have their upstream's name.
-    requests = site_requests.by_upstream(Configuration(nginx.conf, adoption.files))
+    requests = site_requests.by_upstream(Configuration.shared(nginx.conf, adoption.files))
     candidates = {
         name: [replace(check, upstream=name) for check in requests.get(name.lower(), ())] for name in names
     }

@@ -49,7 +49,7 @@ def check_whole_files(conf: str, invocation: Invocation, staged: Staged, timeout
         check(conf, invocation, staged, timeout_s, may_be_unread=True)
     except CheckError as error:
         contents = {file.dest: Path(file.path).read_bytes() for file in staged.files if file.changed}
-        program = sites.program(Configuration(conf, contents, staged.removed), invocation)
+        program = sites.program(Configuration.shared(conf, contents, staged.removed), invocation)
         result = rehearsing.check(program, staged, timeout_s)
         if result is None:
             raise

@@ -8,10 +8,11 @@ from __future__ import annotations
 import fnmatch
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
-from functools import cache, cached_property
-from typing import Final
+from functools import cache
+from typing import Any, Final, TypeVar
 
 from etcd_agent import CheckError, real_paths, surroundings
 
@@ -23,7 +24,12 @@ _SERVERS_OF = re.compile(rb"\A.*\n# The servers of /(\w+)/(\S+)\n")
 _STREAM_PASS = re.compile(rb"\bproxy_pass [^/$;]+;")
 _WILDCARDS = frozenset("*?[")
 _DEEPEST_INCLUDE = 100
-_parsed: dict[str, tuple[str, list[Statement]]] = {}
+_SHARED_S = 10.0
+"""Long enough for the hooks of a pass. There is a limit, because a write by mmap may keep a signature."""
+_T = TypeVar("_T")
+# Two of each: the files on disk, and those that a change would make of them.
+_parsed: dict[str, list[tuple[str, list[Statement]]]] = {}
+_shared: list[Configuration] = []
 
 
 @dataclass(slots=True, eq=False)
@@ -45,6 +51,15 @@ class File:
     def is_of_plugin(self) -> bool:
         """Whether a template of this plugin has written it."""
         return self.text.startswith(resolver.HEADER.decode())
+
+    def is_like(self, other: File) -> bool:
+        """Whether both are the same text in the same place, and include the files of the same names."""
+        if (self.path, self.real) != (other.path, other.real) or self.statements is not other.statements:
+            return False
+        return self.includes.keys() == other.includes.keys() and all(
+            [each.real for each in included] == [each.real for each in other.includes[statement]]
+            for statement, included in self.includes.items()
+        )
 
 
 class Directive:
@@ -84,6 +99,10 @@ class Configuration:
         self, conf: str, contents: Mapping[str, bytes] | None = None, removed: Collection[str] = ()
     ) -> None:
         """``contents``: future files by destination. CheckError if one is unreadable or includes itself."""
+        self._request = (conf, dict(contents or {}), set(removed))
+        self._shared_until_s = time.monotonic() + _SHARED_S
+        self._looks: list[tuple[Callable[[str], object], str, object]] = []
+        self._derived: dict[Callable[[Configuration], Any], Any] = {}
         self.view = surroundings.files()
         self.folder = os.path.dirname(conf)
         self.files: dict[str, File] = {}
@@ -93,6 +112,51 @@ class Configuration:
         self._contents = {on_host(dest): each for dest, each in (contents or {}).items()}
         self._removed = set(map(os.path.realpath, removed))
         self.main = self._load(conf, ())
+
+    @classmethod
+    def shared(
+        cls, conf: str, contents: Mapping[str, bytes] | None = None, removed: Collection[str] = ()
+    ) -> Configuration:
+        """As the constructor, but do not repeat the work of recent calls. Each hook of a pass makes one.
+
+        The files are not read again while their signatures are the same. If they are read, and turn out to
+        be those of a recent configuration, both share what is derived from them.
+        """
+        if surroundings.is_container():
+            return cls(conf, contents, removed)
+        request = (conf, contents or {}, set(removed))
+        recent = list(_shared)
+        for known in recent:
+            if known._request == request and known._is_current():
+                return known
+        new = cls(conf, contents, removed)
+        if twin := next(filter(new._has_files_of, recent), None):
+            new.files, new.main, new._derived = twin.files, twin.main, twin._derived
+        _shared[:] = [new, *(known for known in recent if known is not twin)][:2]
+        return new
+
+    def derived(self, compute: Callable[[Configuration], _T]) -> _T:
+        """Return the result of a function that depends only on ``files``. Nobody may change that result."""
+        if compute not in self._derived:
+            self._derived[compute] = compute(self)
+        result: _T = self._derived[compute]
+        return result
+
+    def _has_files_of(self, other: Configuration) -> bool:
+        return len(self.files) == len(other.files) and all(
+            map(File.is_like, self.files.values(), other.files.values())
+        )
+
+    def _is_current(self) -> bool:
+        """Whether each look at the disk would give the same answer again."""
+        return time.monotonic() < self._shared_until_s and all(
+            seen is not None and look(path) == seen for look, path, seen in self._looks
+        )
+
+    def _look(self, look: Callable[[str], _T], path: str) -> _T:
+        """Look at the disk, and note the answer for ``_is_current``."""
+        self._looks.append((look, path, seen := look(path)))
+        return seen
 
     @classmethod
     def of_only(cls, files: Mapping[str, bytes]) -> Configuration:
@@ -109,9 +173,8 @@ class Configuration:
 
     def directives(self) -> Iterator[Directive]:
         """All directives, in nginx's order. Those of a file that is included twice come twice."""
-        return iter(self._directives)
+        return iter(self.derived(Configuration._directives))
 
-    @cached_property
     def _directives(self) -> list[Directive]:
         return list(self._walk(self.main, ()))
 
@@ -147,7 +210,7 @@ class Configuration:
                 yield from self._walk(included, directive.blocks)
 
     def _load(self, path: str, including: tuple[str, ...]) -> File:
-        real = self._real(path)
+        real = self._resolved(path)
         if real in including:
             raise CheckError(f"{path} includes itself")
         if len(including) > _DEEPEST_INCLUDE:
@@ -163,9 +226,17 @@ class Configuration:
                     file.includes[statement] = [self._load(each, (*including, real)) for each in matches]
         return file
 
+    def _resolved(self, path: str) -> str:
+        """Return the real path. A link to a future file has no signature that would show a new target."""
+        real = self._real(path)
+        if real != path and (real in self._contents or real in self._removed or real in self.files):
+            self._looks.append((self.view.real, path, real))
+        return real
+
     def _read(self, path: str, real: str) -> bytes:
         if real in self._contents:
             return self._contents[real]
+        self._look(self.view.signature, path)
         try:
             return self.view.read(path)
         except OSError as error:
@@ -177,14 +248,17 @@ class Configuration:
             return None
         if _WILDCARDS.isdisjoint(pattern):
             real = self._real(pattern)
-            there = real in self._contents or (self.view.exists(pattern) and real not in self._removed)
-            return [pattern] if there else None
+            if real in self._contents:
+                return [pattern]
+            return [pattern] if self._look(self.view.exists, pattern) and self._stays(pattern) else None
         pattern = pattern.replace("[^", "[!")  # glob(3) knows both
-        found = {path for path in self.view.glob(pattern) if self._real(path) not in self._removed}
+        found = set(filter(self._stays, self._look(self.view.glob, pattern)))
         known = set(map(self._real, found))
         # The folders of the pattern and of a new file may be the same only through a symlink.
         above, name = os.path.split(pattern)
-        folders = {self.view.real(each): each for each in (above, *self.view.glob(above))}
+        folders = {
+            self._look(self.view.real, each): each for each in (above, *self._look(self.view.glob, above))
+        }
         for real in self._dests.keys() - known:
             folder, _, new = real.rpartition("/")
             if (folder := folder or "/") in folders and _is_match(new, name):
@@ -193,19 +267,24 @@ class Configuration:
                 found.add(self._dests[real])
         return sorted(found, key=os.fsencode)
 
+    def _stays(self, path: str) -> bool:
+        return not self._removed or self._resolved(path) not in self._removed
 
-def read_file(path: str) -> bytes:
-    """Return a file of the host. Raises OSError."""
-    with open(path, "rb", buffering=0) as file:  # pathlib is slow for thousands of files.
-        return file.read()
+
+with surroundings.of(None):
+    read_file = surroundings.files().read
+    """Returns a file of the host. Raises OSError."""
 
 
 def _statements_of(real: str, text: str) -> list[Statement]:
-    """Return the statements of a file. A pass reads the configuration several times, and few files change."""
-    known = _parsed.get(real)
-    if known is None or known[0] != text:
-        known = _parsed[real] = text, list(grammar.statements(text))
-    return known[1]
+    """Return the statements of a file. They are kept, because few files change between two passes."""
+    known = _parsed.get(real, [])
+    for known_text, statements in known:
+        if known_text == text:
+            return statements
+    statements = list(grammar.statements(text))
+    _parsed[real] = [(text, statements), *known[:1]]
+    return statements
 
 
 def _is_include(statement: Statement) -> bool:

@@ -94,7 +94,7 @@ def unread_dests(conf: str, files: Mapping[str, bytes]) -> set[str]:
 def _read(conf: str, files: Mapping[str, bytes]) -> Configuration | None:
     """The configuration with these files; None if it cannot be read, which is for the check to report."""
     try:
-        return Configuration(conf, files)
+        return Configuration.shared(conf, files)
     except CheckError:
         return None
 

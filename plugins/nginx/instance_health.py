@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from etcd_agent import Adapted, Applied, CheckError, Resource, Snapshot, UpstreamCheck, View, surroundings
 from etcd_client._discovery import drain
@@ -69,6 +70,8 @@ def adapt(
         _ask(view, lists, conf, files)
     adapted, warnings = {}, []
     for check, servers in lists.items():
+        if not servers.instances:
+            continue
         upstream = _upstreams.get((view.resource.name, check))
         answers = upstream.answers if upstream else Answers(None, 0.0)
         if left_out := servers.to_leave_out(answers):
@@ -124,7 +127,7 @@ def requests_to_servers(
     # Parsing thousands of servers would take most of the time.
     sites = {dest: b"" if inclusion.servers_key(content) else content for dest, content in files.items()}
     try:
-        return site_requests.passed_on(Configuration(conf, sites), checks)
+        return site_requests.passed_on(Configuration.shared(conf, sites), checks)
     except CheckError:  # The check of the files reports it.
         return {}
 
@@ -144,12 +147,18 @@ class _ServerList:
     """An upstream's rendered file beside its file on disk. ``keys`` are the registrations by address."""
 
     def __init__(self, text: str, on_disk: str, keys: Mapping[str, str]) -> None:
-        self._text = text
+        self._text, self._on_disk = text, on_disk
         names = {line["address"]: line["name"] or line["address"] for line in _active(text)}
         self.active = list(names)
         self.instances = {address: keys[name] for address, name in names.items() if name in keys}
-        self._serving = {line["address"] for line in _active(on_disk)}
-        self._marked = {line["address"] for line in _SERVER.finditer(on_disk) if line["mark"]}
+
+    @cached_property
+    def _serving(self) -> set[str]:
+        return {line["address"] for line in _active(self._on_disk)}
+
+    @cached_property
+    def _marked(self) -> set[str]:
+        return {line["address"] for line in _SERVER.finditer(self._on_disk) if line["mark"]}
 
     def _broken(self, answers: Answers) -> set[str]:
         """Return the instances that harm clients, or that have not worked since they were left out."""

@@ -139,7 +139,7 @@ class Nginx:
     def pid_file_with(self, invocation: Invocation) -> str:
         """Return the pid file that nginx writes if it is started in this way."""
         try:
-            directives = [found for found in Configuration(self.conf).directives() if not found.blocks]
+            directives = [found for found in Configuration.shared(self.conf).directives() if not found.blocks]
         except CheckError:
             return self.pid_file
         for statement in (

@@ -31,7 +31,7 @@ class Scratch:
         self.edits: dict[File, set[Edit]] = defaultdict(set)
         given = grammar.statements(invocation.directives)
         self.directives = grammar.edited(invocation.directives, filter(None, map(self._edit, given)))
-        directives = access.real_directives(configuration)
+        directives = configuration.derived(access.real_directives)
         for directive in directives:
             if edit := self._edit(directive.statement):
                 self.edits[directive.file].add(edit)

@@ -49,16 +49,16 @@ class _Change:
         self._conf = conf
         self.changed = {os.path.realpath(dest): content for dest, content in contents.items()}
         self.removed = set(map(os.path.realpath, staged.removed))
-        self.future = Configuration(conf, contents, staged.removed)
-        self.new_sites = SiteMap(self.future)
+        self.future = Configuration.shared(conf, contents, staged.removed)
+        self.new_sites = self.future.derived(SiteMap)
 
     @cached_property
     def present(self) -> Configuration:
-        return Configuration(self._conf)
+        return Configuration.shared(self._conf)
 
     @cached_property
     def old_sites(self) -> SiteMap:
-        return SiteMap(self.present)
+        return self.present.derived(SiteMap)
 
 
 def _useless_password_files(change: _Change) -> Iterator[str]:

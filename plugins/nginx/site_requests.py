@@ -49,7 +49,7 @@ class Listener:
 
 def by_upstream(configuration: Configuration) -> dict[str, list[UpstreamCheck]]:
     """Return the requests that reach each upstream, by its name in lower case. Short paths come first."""
-    sites = SiteMap(configuration)
+    sites = configuration.derived(SiteMap)
     found: dict[str, list[tuple[str, UpstreamCheck]]] = defaultdict(list)
     for listener in sites.listeners:
         origin, host = sites.origin(listener), sites.host_header(listener)
@@ -71,7 +71,7 @@ def passed_on(
     configuration: Configuration, checks: Iterable[UpstreamCheck]
 ) -> dict[UpstreamCheck, UpstreamCheck]:
     """Return each check with the scheme, path and Host that the servers get, if they speak HTTP."""
-    sites = SiteMap(configuration)
+    sites = configuration.derived(SiteMap)
     return {check: request for check in checks if (request := sites.passed_on(check))}
 
 
@@ -79,7 +79,9 @@ class SiteMap:
     """The ``server`` blocks in ``http``."""
 
     def __init__(self, configuration: Configuration) -> None:
-        directives = [found for found in access.real_directives(configuration) if found.context == "http"]
+        directives = [
+            found for found in configuration.derived(access.real_directives) if found.context == "http"
+        ]
         self._bodies: dict[Directive, list[Directive]] = defaultdict(list)
         self._named: dict[tuple[Directive, str], list[Directive]] = {}
         for directive in directives:

@@ -6,7 +6,8 @@ import contextlib
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from dataclasses import replace
+from functools import cache, partial
 from itertools import chain
 from urllib.parse import quote, unquote
 
@@ -25,7 +26,16 @@ _NAME = re.compile(r"[\w-]{1,63}(\.[\w-]{1,63})*", re.ASCII)
 
 def describe(configuration: Configuration, invocation: Callable[[], Invocation] | None) -> rehearsing.Sites:
     """Return the answer of ``agent_sites``. Without ``invocation``, nginx cannot be started."""
-    sites, unasked = SiteMap(configuration), []
+    return replace(
+        configuration.derived(_sites_in),
+        program=invocation and (lambda: program(configuration, invocation())),
+        password_files=partial(password_files, configuration),
+    )
+
+
+def _sites_in(configuration: Configuration) -> rehearsing.Sites:
+    """Return the part of the description that follows from the texts alone."""
+    sites, unasked = configuration.derived(SiteMap), []
     choice = _Choice(sites)
     requests: dict[rehearsing.Request, str] = {}
     front_pages: dict[rehearsing.Request, Directive] = {}
@@ -53,18 +63,24 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
         for host, path in (*((host, "/") for host in hosts), *((hosts[0], path) for path in paths)):
             request = rehearsing.Request(asked, host or asked.host, quote(path, errors="surrogateescape"))
             requests.setdefault(request, server.file.real)
-    return rehearsing.Sites(
-        requests=requests,
-        bypasses=lambda: [
-            page._replace(path=path)
-            for page, server in front_pages.items()
-            for path in sites.bypassing_paths(server)
-        ],
-        samples=lambda: [
+
+    @cache
+    def bypasses() -> list[rehearsing.Request]:
+        pages = front_pages.items()
+        return [page._replace(path=path) for page, server in pages for path in sites.bypassing_paths(server)]
+
+    @cache
+    def samples() -> list[rehearsing.Request]:
+        return [
             page._replace(path=quote(path, errors="surrogateescape"))
             for page, server in front_pages.items()
             for path in sites.file_paths(server, rehearsing.SAMPLE)
-        ],
+        ]
+
+    return rehearsing.Sites(
+        requests=requests,
+        bypasses=bypasses,
+        samples=samples,
         file_of=choice.file_of,
         opens_file=choice.opens_file,
         withholding_match=choice.withholding_match,
@@ -72,8 +88,6 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
         site_of=choice.site_of,
         limits_of=choice.limits_of,
         looks_for_file=choice.looks_for_file,
-        program=invocation and (lambda: program(configuration, invocation())),
-        password_files=partial(password_files, configuration),
         backends=dict(_backends(configuration)),
         unasked=list(dict.fromkeys(unasked)),
     )

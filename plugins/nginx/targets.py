@@ -57,7 +57,7 @@ def _configuration(view: View, conf: str, files: Mapping[str, bytes]) -> Configu
     """Return nginx's configuration; only ``files`` if the main file is missing or is another nginx's."""
     is_checked = (view.resource.settings(fields.PLUGIN) or {}).get("check", True)
     with contextlib.suppress(CheckError):
-        whole = Configuration(conf, files)
+        whole = Configuration.shared(conf, files)
         if is_checked or any(os.path.realpath(dest) in whole.files for dest in files):
             return whole
     return Configuration.of_only(files)

@@ -75,7 +75,7 @@ def copy_tree(
     Raises CheckError if a file cannot be read or includes itself.
     """
     contents = {file.dest: read_file(file.path) for file in staged.files}
-    configuration = Configuration(conf, contents, staged.removed)
+    configuration = Configuration.shared(conf, contents, staged.removed)
     scratch_folder = os.path.join(directory, "etcd-py-agent.scratch")
     os.mkdir(scratch_folder)
     scratch = Scratch(configuration, invocation, scratch_folder)

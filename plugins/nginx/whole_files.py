@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import PurePath
 
-from etcd_agent import Applied, Problem, Resource, Target, procfs
+from etcd_agent import Applied, Problem, Resource, Target, procfs, real_paths
 
 from ..common import comparison, upstreams
 from ..common.registered import Registrations
@@ -42,8 +42,8 @@ def unreadable_files(configuration: Configuration, applied: Applied, worker: int
 
     nginx opens such a file only for a login, so neither its test nor a request without a login fails.
     """
-    user, own = procfs.credentials(worker), set(map(os.path.realpath, applied.files))
-    for path in sorted(password_files(configuration).keys() & own):
+    user, named = procfs.credentials(worker), password_files(configuration).keys()
+    for path in sorted(named & set(map(real_paths(), applied.files if named else ()))):
         if user and user.uid and _is_closed(path, user.uid, {user.gid, *user.groups}):
             word = shlex.quote(path)
             cure = f"run `touch {word}; chmod 640 {word}; chgrp {user.gid} {word}` on each host, and retry"

@@ -90,7 +90,7 @@ class MemoryFiles(FileSystem):
             raise Killed
         self.fuse -= self.fuse > 0
 
-    def read(self, path: str, *, with_attributes: bool = False) -> FileState | None:
+    def read(self, path: str, **options: bool) -> FileState | None:
         return self.files.get(path)
 
     def signatures(self, files: Iterable[str]) -> dict[str, Signature | None]:
