@@ -43,6 +43,7 @@ from etcd_fleet.protocol.subtrees import overlap
 _DELIMITERS = ("variable_start_string", "variable_end_string", "block_start_string", "block_end_string")
 MAX_FILE_BYTES = 64 * 1024 * 1024
 _MOST_PARSED = 4096
+_CONSTANT = re.compile(r'\{% set (?P<name>\w+) = "(?P<value>[^"\\\r\n]*)" %\}')
 _KEY = re.compile(r"""(?<![^\s'"])/[^\s:,;'"]+""")
 
 FindTemplates = Callable[[str], PluginTemplates | None]
@@ -165,9 +166,10 @@ class Renderer:
 
     def _from_text(self, delimiters: tuple[str, ...], text: str) -> jinja2.Template:
         environment = self._environment_of(delimiters)
+        text, constants = _without_constants(delimiters, text)
         code = _code_of(delimiters, text)
         template_class: type[jinja2.Template] = environment.template_class
-        return template_class.from_code(environment, code, environment.make_globals(None))
+        return template_class.from_code(environment, code, environment.make_globals(constants))
 
     def check(self, resource: Resource) -> None:
         """Parse the resource's templates. RenderError names the file and line of the first error."""
@@ -193,7 +195,10 @@ class Renderer:
         environment = self._environment_of(template.delimiters)
         contents, references = template.contents, partial(_references, template.delimiters)
         wanted: list[str | None]
-        wanted = [template.src] if contents is None else list(references(contents, None))
+        if contents is None:
+            wanted = [template.src]
+        else:
+            wanted = list(references(_without_constants(template.delimiters, contents)[0], None))
         while wanted:
             name = wanted.pop()
             if name is None:
@@ -406,6 +411,19 @@ def with_secret(file: RenderedFile) -> RenderedFile:
 def _parser(delimiters: tuple[str, ...]) -> TemplateSandbox:
     """Return an environment for texts alone. All renderers read them alike, so they share the results."""
     return Renderer("", sources={})._environment_of(delimiters)
+
+
+def _without_constants(delimiters: tuple[str, ...], text: str) -> tuple[str, dict[str, str]]:
+    """Return the text with variables for the strings that it begins by setting, and those variables.
+
+    ``adopt`` writes a template for each upstream. They differ only in such strings, so they share their code.
+    """
+    constants: dict[str, str] = {}
+    head = ""
+    while not delimiters and (found := _CONSTANT.match(text)):
+        constants[name := f"_constant_{len(constants)}"] = found["value"]
+        head, text = f"{head}{{% set {found['name']} = {name} %}}", text[found.end() :]
+    return head + text, constants
 
 
 @lru_cache(_MOST_PARSED)

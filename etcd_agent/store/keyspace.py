@@ -184,11 +184,10 @@ class View:
         if self._resource.is_confd:
             return self._as_in_confd()
         found: dict[str, Entry] = {}
-        starts = tuple(f"{key.rstrip('/')}/" for key in self._resource.keys)
+        entries, index = self._snapshot.entries, KeyIndex(self._snapshot.entries)
         for prefix in self._resource.prefixes:
-            cut, heads = len(prefix), tuple(prefix + start for start in starts)
-            entries = self._snapshot.entries
-            found |= {key[cut:]: entry for key, entry in entries.items() if key.startswith(heads)}
+            cut, heads = len(prefix), (f"{prefix}{key.rstrip('/')}/" for key in self._resource.keys)
+            found |= {key[cut:]: entries[key] for head in heads for key in index.starting(head)}
             found |= {
                 key or "/": entries[prefix + key] for key in self._resource.keys if prefix + key in entries
             }

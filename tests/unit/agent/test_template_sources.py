@@ -69,3 +69,19 @@ def test_renderers_compile_the_same_text_once_for_each_pair_of_delimiters() -> N
                 f"{{{{ host }}}} {host}",
             ]
     assert compiled.call_count == 2
+
+
+def test_texts_that_begin_with_other_constants_share_their_code() -> None:
+    text = '{%% set host = "%s" %%}{%% set b = "{{ é }}" %%}{%% include "rest" %%}, shared'
+    names = ("one", "", "t'wo", r"with\x20escape")
+    templates = tuple(Template(name, f"/{name}", contents=text % name) for name in names)
+    own = Resource("app", "app.toml", "", ("/",), templates)
+    renderer = Renderer("/nowhere", host_id="this", sources={"rest": "{{ host }} {{ b }}"})
+    with mock.patch.object(
+        TemplateSandbox, "compile", autospec=True, side_effect=TemplateSandbox.compile
+    ) as compiled:
+        files = renderer.render(own, Snapshot(1, 1, {}))
+    hosts = [file.content.decode().removesuffix(" {{ é }}, shared") for file in files]
+    assert hosts == ["one", "", "t'wo", "with escape"]
+    assert compiled.call_count == 3  # The third is the included file, and an escape is left to Jinja2.
+    assert renderer.sources(own).keys() == {"rest"}
