@@ -124,7 +124,9 @@ class Planner:
         )
         if snapshot.opened:
             resource.secrecy.switch_on()
-        in_worker = self._isolated or partial(_render, self._renderers, self._plugins)
+        # Copies run nobody's program, and sending all files to a worker would cost more than copying one.
+        isolated = self._isolated if snapshot.schemas or not resource.has_whole_files else None
+        in_worker = isolated or partial(_render, self._renderers, self._plugins)
         values = self._known_values(resource).read() if resource.plugins else {}
 
         def render(resource: Resource, snapshot: Snapshot, offers: Sequence[Offer]) -> list[Rendered]:

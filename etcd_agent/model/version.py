@@ -70,12 +70,12 @@ class HostVersion:
         return cls(resource, saved["template"], from_rows(saved["keys"]), saved["revision"], saved["seen"])
 
     @cached_property
-    def as_json(self) -> str:
+    def as_json(self) -> bytes:
         """All but the resource, as JSON. It is cached, because an apply saves it four times."""
         keys = rows_of(self.entries)
         return json.dumps(
             {"template": self.template, "keys": keys, "revision": self.revision, "seen": self.seen}
-        )
+        ).encode()
 
     @cached_property
     def subtrees(self) -> dict[str, Version]:
@@ -244,9 +244,11 @@ class HostVersion:
 
 def json_with_versions(fields: Mapping[str, Any], versions: Mapping[str, HostVersion]) -> bytes:
     """Return a JSON object with these fields, and with a further field for each version."""
-    texts = {name: json.dumps(value, default=str) for name, value in fields.items()}
+    texts = {name: json.dumps(value, default=str).encode() for name, value in fields.items()}
     texts |= {name: version.as_json for name, version in versions.items()}
-    return ("{" + ", ".join(f'"{name}": {text}' for name, text in texts.items()) + "}").encode()
+    # One join, because each copy of all values takes as long as writing them.
+    parts = [part for name, text in texts.items() for part in (b", ", f'"{name}": '.encode(), text)]
+    return b"".join([b"{", *parts[1:], b"}"])
 
 
 def _common_roots(one: Resource, other: Resource) -> tuple[str, ...]:

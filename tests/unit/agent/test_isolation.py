@@ -12,13 +12,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from etcd_agent.daemon.passes import builtin_plugins, make_applier
 from etcd_agent.errors import CheckError, RenderError, SchemaError
 from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.model.results import Entry
+from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import RenderLimits
 from etcd_agent.render.isolation import Isolated
 from tests.limits import expiring
@@ -180,5 +181,21 @@ def test_a_template_cannot_block_the_agent(text: str, tmp_path: Path) -> None:
         applier.check_templates(config.resources[0])  # parsing computes nothing
         with pytest.raises(RenderError, match=r"\(render\.(timeout|memory)\)$"):
             applier.run(config.resources[0], snapshot({"/a": "1"}))
+    finally:
+        applier.stop()
+
+
+def test_whole_files_go_to_a_worker_only_for_a_schema(tmp_path: Path) -> None:
+    text = f'[resource]\nkeys = ["/k"]\n[[template]]\ncopy = "/k/"\ndest = "{tmp_path}/out"\n'
+    config = load_config(tmp_path, {"app": text}, {})
+    applier = make_applier(config, PluginSet(config.plugins, builtin_plugins()))
+    keys = Snapshot(1, 1, {"/k/a": Entry(b"text", 1)})
+    try:
+        with mock.patch.object(Isolated, "__call__", autospec=True, side_effect=Isolated.__call__) as call:
+            assert [file.content for file in applier.render(config.resources[0], keys)] == [b"text"]
+            assert call.call_count == 0
+            with pytest.raises(SchemaError):
+                applier.render(config.resources[0], replace(keys, schemas={"/k": Entry(b"false", 1)}))
+            assert call.call_count == 1
     finally:
         applier.stop()
