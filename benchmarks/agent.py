@@ -16,6 +16,9 @@ An agent follows a server; both are new and on the same disk. Rows:
     files                    from the put of one of 200 and of 2,000 whole files of 4 KiB until the reload,
                              and the CPU time of that change
     upstreams                CPU time of `adopt nginx` with 1,000 sites, and of a change among 100 and 1,000
+    merge                    from `apply` of one changed file in a tree of 200 to three hosts, beside Ansible
+    features                 rollouts and whole files through the commands, the console and the library
+    member                   a member's memory under changes, undos and compactions, for an hour
     nginx                    from the start of a put until nginx has new workers, with probe, check and reload
     probes                   what the probe adds to a change of nginx and of a DSN, and to an idle agent
     commands                 the CPU time of frequent commands, most of which goes to imports
@@ -43,7 +46,17 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from shutil import which
 
-from benchmarks import agent_failover, agent_files, agent_peer, agent_probes, agent_upstreams
+from benchmarks import (
+    agent_ansible,
+    agent_failover,
+    agent_features,
+    agent_files,
+    agent_member,
+    agent_peer,
+    agent_probes,
+    agent_upstreams,
+)
+from benchmarks.agent_group import Group
 from benchmarks.loads import load
 from benchmarks.servers import MIB, BenchError, Binary, Server, cpu_s, memory, running
 from etcd_client import Client, ops
@@ -67,7 +80,7 @@ MOST_REQUESTS = 30
 MOST_GROWTH = 2.0
 """How many times the CPU time a change may take on a host with ten times as much."""
 START_LIMIT_S = 0.3
-PEER_RATIOS = {"change_s": (1.0, 2.0, 3.0), "cpu_s": (0.5, 2.0, 3.0), "memory_mib": (0.7, 0.7, 0.7)}
+PEER_RATIOS = {"change_s": (0.7, 2.0, 3.0), "cpu_s": (0.5, 2.0, 3.0), "memory_mib": (0.5, 0.5, 0.5)}
 """The targets for confd's figure divided by the agent's, by size."""
 PROBE_LIMITS_S = {"nginx": 0.02, "dsn": 0.5}
 PROBE_LIMIT_MIB = 1.0
@@ -87,12 +100,17 @@ ROWS = (
     "sealed",
     "files",
     "upstreams",
+    "merge",
+    "features",
     "nginx",
     "probes",
     "commands",
     "watchers",
+    "member",
 )
 COMMAND_RUNS = 5
+MOST_MEMBER_GROWTH = 0.02
+"""By what share a member's peak memory in the last third of the time may exceed that of the middle third."""
 
 _AGENT = """\
 nodes = ["{url}"]
@@ -456,6 +474,47 @@ def upstreams(program: Path, folder: Path, server: Server, changes: int) -> Iter
         yield Line("upstreams", figure, f"{round(value, 1):g}{unit}", f"≤ {limit:g}{unit}", value <= limit)
 
 
+def merge(group: Group, ansible: str | None, changes: int) -> Iterator[Line]:
+    """Without Ansible, only the agent's figures."""
+    if not os.path.exists(agent_probes.NGINX):
+        yield Line("merge", "needs nginx", "not measured", reached=False)
+        return
+    for figure, took_s in agent_ansible.measure(group, ansible, changes):
+        yield Line("merge", figure, f"{took_s:.1f} s")
+
+
+def features(program: Path, folder: Path, binary: Binary, rounds: int) -> Iterator[Line]:
+    """Each size has a member of its own, because the console shows all hosts of the store."""
+    if not os.path.exists(agent_probes.NGINX):
+        yield Line("features", "needs nginx", "not measured", reached=False)
+        return
+    found = []
+    for size in agent_features.SIZES:
+        with running(binary, folder) as server:
+            found.append(
+                agent_features.measure(Group(program, folder / f"sites-{size}", server), size, rounds)
+            )
+    for name, few in found[0].items():
+        many = found[1][name]
+        yield Line("features", f"{name}, {_ms(few.took_s)} to", _ms(many.took_s))
+        yield Line(
+            "features", f"  CPU, {_ms(few.cpu_s)} to {_ms(many.cpu_s)}", f"{many.cpu_s / few.cpu_s:.1f} times"
+        )
+
+
+def member(group: Group, minutes: int) -> Iterator[Line]:
+    """The memory after every sixth of the time, and whether it has levelled off."""
+    readings = []
+    for minute, mebibytes in enumerate(agent_member.measure(group, minutes), 1):
+        readings.append(mebibytes)
+        if minute == 1 or minute % max(1, minutes // 6) == 0:
+            yield Line("member", f"memory after minute {minute}", f"{mebibytes:.1f} MiB")
+    if third := minutes // 3:
+        growth = max(readings[-third:]) / max(readings[-2 * third : -third]) - 1
+        wanted, is_level = f"≤ {MOST_MEMBER_GROWTH:.0%}", growth <= MOST_MEMBER_GROWTH
+        yield Line("member", "growth in the last third", f"{growth:.1%}", wanted, is_level)
+
+
 def nginx(program: Path, server: Server, changes: int) -> Iterator[Line]:
     """A change of an upstream, as an administrator sees it."""
     if not os.path.exists(agent_probes.NGINX):
@@ -577,6 +636,9 @@ def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
             yield from upstreams(
                 program, folder.resolve(), server, min(MANY // 10, max(1, options.puts // 30))
             )
+        if "merge" in rows:
+            group = Group(program, (folder / "merge").resolve(), server)
+            yield from merge(group, options.ansible, max(1, options.puts // 60))
         if "nginx" in rows:
             yield from nginx(program, server, max(1, options.puts // 10))
         if "probes" in rows:
@@ -586,6 +648,11 @@ def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
     for binary in binaries if "watchers" in rows else ():
         with running(binary, folder) as server:
             yield from watchers(server)
+    if "features" in rows:
+        yield from features(program, folder.resolve(), binaries[0], max(1, options.puts // 100))
+    if "member" in rows:
+        with running(binaries[0], folder) as server:
+            yield from member(Group(program, (folder / "member").resolve(), server), options.minutes)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -598,7 +665,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--server", nargs="+", default=servers, metavar="PROGRAM", help="the first is what the agent follows"
     )
     parser.add_argument("--against", default=which("confd"), metavar="CONFD", help="default: that on PATH")
-    parser.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS, help="the default is all")
+    parser.add_argument(
+        "--ansible", default=which("ansible-playbook"), metavar="PROGRAM", help="default: that on PATH"
+    )
+    parser.add_argument(
+        "--rows", nargs="+", choices=ROWS, default=ROWS[:-1], help="the default is all but member"
+    )
+    parser.add_argument("--minutes", type=int, default=60, metavar="N", help="of the row member")
     parser.add_argument("--puts", type=int, default=300, metavar="N", help="of each latency row")
     parser.add_argument("--idle-s", type=float, default=20.0, metavar="S", help="how long to look on")
     parser.add_argument("--directory", default="build", metavar="DIR", help="where all data go")

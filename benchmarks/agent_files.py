@@ -30,8 +30,8 @@ copy = "/"
 dest = "{folder}/out"
 """
 _COMMAND = '[reload]\ncmd = "echo $AGENT_REVISION >> {folder}/reloads/files"\n'
-_PLUGIN = '[plugins.nginx]\nconf = "{folder}/nginx.conf"\npid = "{folder}/pid"\n'
-_MAIN_FILE = """\
+PLUGIN = '[plugins.nginx]\nconf = "{folder}/nginx.conf"\npid = "{folder}/pid"\n'
+MAIN_FILE = """\
 daemon off; pid {folder}/pid; error_log {folder}/errors; events {{}}
 http {{ access_log off; server_names_hash_max_size 8192; {temporary} include out/*/*.conf; }}
 """
@@ -61,7 +61,7 @@ def measure(agent: Agent, count: int, changes: int, *, with_nginx: bool) -> Figu
     With nginx, the time of two runs of ``nginx -t`` is taken off, for its check and its reload.
     """
     folder, (port,) = agent.folder, free_ports(1)
-    text = _RESOURCE + (_PLUGIN if with_nginx else _COMMAND)
+    text = _RESOURCE + (PLUGIN if with_nginx else _COMMAND)
     Path(folder, "conf.d/files.toml").write_text(text.format(folder=folder))
 
     def site(number: int, version: int) -> str:
@@ -95,6 +95,12 @@ def measure(agent: Agent, count: int, changes: int, *, with_nginx: bool) -> Figu
     return Figures(statistics.median(times_s), statistics.median(used_s))
 
 
+def temporary_paths(folder: Path) -> str:
+    """Return the directives that keep nginx's temporary files in this folder."""
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    return " ".join(f"{kind}_temp_path {folder}/temp;" for kind in kinds)
+
+
 def _serves(port: int, version: int) -> bool:
     time.sleep(_POLL_S)
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=_LIMIT_S)) as connection:
@@ -113,9 +119,8 @@ def _is_applied(agent: Agent, revision: int) -> bool:
 @contextlib.contextmanager
 def _nginx(agent: Agent) -> Iterator[float]:
     """Run nginx with the files, and yield its own time for a check and a reload."""
-    folder, kinds = agent.folder, ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    temporary = " ".join(f"{kind}_temp_path {folder}/temp;" for kind in kinds)
-    Path(folder, "nginx.conf").write_text(_MAIN_FILE.format(folder=folder, temporary=temporary))
+    folder = agent.folder
+    Path(folder, "nginx.conf").write_text(MAIN_FILE.format(folder=folder, temporary=temporary_paths(folder)))
     command, begun_s = (
         [NGINX, "-p", str(folder), "-c", f"{folder}/nginx.conf", "-e", "stderr"],
         time.monotonic(),

@@ -14,6 +14,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -59,8 +60,15 @@ def configure_confd(program: str, folder: Path, url: str, prefix: str) -> list[s
 def confd_command(program: str, folder: Path, url: str) -> list[str]:
     """Write an empty confd.toml into the folder, and return the command of a confd that watches."""
     (folder / "confd.toml").touch()
-    places = ("-config-file", f"{folder}/confd.toml", "-confdir", str(folder))
-    return [program, *places, "-backend", "etcdv3", "-node", url, "-watch"]
+    places = ("--config-file", f"{folder}/confd.toml", "--confdir", str(folder))
+    backend = ("etcd",) if _is_fork(program) else ("--backend", "etcdv3")
+    return [program, *places, *backend, "--node", url, "--watch"]
+
+
+@cache
+def _is_fork(confd: str) -> bool:
+    """Whether it is abtreece/confd, which has a command for each backend. The original has an option."""
+    return b"Commands:" in subprocess.run([confd, "--help"], capture_output=True, timeout=_LIMIT_S).stdout
 
 
 def family(pid: int) -> Iterator[Path]:

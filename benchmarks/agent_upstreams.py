@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from benchmarks.agent_files import temporary_paths
 from benchmarks.agent_peer import family_cpu_s, seconds_until
 from benchmarks.agent_probes import NGINX, running_process
 from benchmarks.servers import BenchError, Server, free_ports
@@ -70,11 +71,9 @@ def _write_files(folder: Path, url: str, count: int) -> list[str]:
     """Write the files of nginx and agent.toml, and return the addresses of the backends."""
     port, *ports = free_ports(3)
     backends = [f"127.0.0.1:{each}" for each in ports]
-    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    temporary = " ".join(f"{kind}_temp_path {folder}/temp;" for kind in kinds)
     for part in ("nginx/sites", "conf.d"):
         (folder / part).mkdir(parents=True)
-    main_text = _MAIN_FILE.format(folder=folder, temporary=temporary, backends=backends)
+    main_text = _MAIN_FILE.format(folder=folder, temporary=temporary_paths(folder), backends=backends)
     (folder / "nginx/nginx.conf").write_text(main_text)
     for number in range(count):
         site = _SITE.format(number=number, backend=backends[0], port=port)

@@ -8,9 +8,12 @@ from benchmarks.agent import (
     Agent,
     coalesced,
     failover,
+    features,
     for_each,
     heartbeat,
     latency,
+    member,
+    merge,
     nginx,
     peer,
     probes,
@@ -18,7 +21,9 @@ from benchmarks.agent import (
     upstreams,
     whole_files,
 )
+from benchmarks.agent_group import Group
 from benchmarks.servers import Binary, running
+from etcd_fleet.protocol.group_policy import DEFAULT_POLICY
 
 PROGRAMS = Path(sys.executable).parent
 
@@ -96,3 +101,27 @@ def test_the_cost_of_whole_files(tmp_path: Path, monkeypatch) -> None:
     with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
         lines = list(whole_files(PROGRAMS / "etcd-py-agent", tmp_path, server, 1))
     assert [line.value.split()[1] for line in lines] == ["s", "times", "times"] * 2
+
+
+def test_the_time_of_a_merge(tmp_path: Path, monkeypatch) -> None:
+    """The row fails by itself unless each host gets each change."""
+    monkeypatch.setattr("benchmarks.agent_ansible.FILES", 3)
+    with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
+        _, baked = merge(Group(PROGRAMS / "etcd-py-agent", tmp_path / "web", server), None, 1)
+    assert float(baked.value.removesuffix(" s")) >= DEFAULT_POLICY.reload_bake_s
+
+
+def test_the_cost_of_each_feature(tmp_path: Path, monkeypatch) -> None:
+    """The row fails by itself unless each command and each question succeeds."""
+    monkeypatch.setattr("benchmarks.agent_features.SIZES", (2, 3))
+    lines = list(features(PROGRAMS / "etcd-py-agent", tmp_path, Binary.of(str(PROGRAMS / "etcd-py")), 1))
+    assert {line.figure.partition(":")[0] for line in lines[::2]} == {"command", "console", "library"}
+
+
+def test_the_memory_of_a_member(tmp_path: Path, monkeypatch) -> None:
+    """The row fails by itself unless each undo and each compaction succeeds."""
+    for name, value in {"_FILES": 3, "_CHANGES_A_MINUTE": 1, "_KEPT_MINUTES": 1, "_MINUTE_S": 0}.items():
+        monkeypatch.setattr(f"benchmarks.agent_member.{name}", value)
+    with running(Binary.of(str(PROGRAMS / "etcd-py")), tmp_path) as server:
+        lines = list(member(Group(PROGRAMS / "etcd-py-agent", tmp_path / "web", server), 3))
+    assert [line.value[-1] for line in lines] == ["B", "B", "B", "%"]
