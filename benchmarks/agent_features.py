@@ -63,6 +63,12 @@ class _Caller:
             "library: changelog": lambda: list(changelog.log(client, f"/{group.name}/")),
         }
 
+    def open_console(self) -> None:
+        """Start the member's processes for the console, which no figure should include."""
+        self._ask("fleet")
+        self._ask("earlier")
+        self._ask("check", changes=[])
+
     def _edited(self) -> bytes:
         return write_site(self._group.tree, 0, next(self._versions)).read_bytes()
 
@@ -113,13 +119,16 @@ def _cpu_s(member: int) -> float:
 
 
 def measure(group: Group, files: int, rounds: int) -> dict[str, Cost]:
-    """Return the median cost of each feature. An extra first round starts the console's processes."""
+    """Return the median cost of each feature."""
     costs: dict[str, list[Cost]] = defaultdict(list)
     with group.hosts(files, with_nginx=True), group.agents(), Client(group.server.url) as client:
-        features = _Caller(group, client).features()
-        for name, use in [*features.items()] * (rounds + 1):
+        caller = _Caller(group, client)
+        caller.open_console()
+        for name, use in [*caller.features().items()] * rounds:
+            revision = client.range(f"/{group.name}").revision
             begun_s, before_s = time.monotonic(), _cpu_s(group.server.pid)
             use()
             costs[name].append(Cost(time.monotonic() - begun_s, _cpu_s(group.server.pid) - before_s))
-            group.settle()
-    return {name: Cost(*map(statistics.median, zip(*each[1:], strict=True))) for name, each in costs.items()}
+            if client.get_prefix(f"/{group.name}/", min_mod_revision=revision + 1).kvs:
+                group.settle()
+    return {name: Cost(*map(statistics.median, zip(*each, strict=True))) for name, each in costs.items()}
