@@ -21,12 +21,8 @@ def _earlier_testers(decision: Decision) -> set[str]:
     """Return the hosts that have gone back from a write of the rollout, which must not harm a second host."""
     carried = {change.revision for change in decision.progress.changes}
     for rollout in decision.stored.rollouts():
-        if (
-            rollout.is_undone
-            and rollout.exposed
-            and any(each.revision in carried for each in rollout.changes)
-        ):
-            return set(rollout.exposed)
+        if rollout.testers and any(each.revision in carried for each in rollout.changes):
+            return set(rollout.testers)
     return set()
 
 

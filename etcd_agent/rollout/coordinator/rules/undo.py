@@ -49,8 +49,12 @@ def begin_if_requested(decision: Decision) -> bool:
         progress = Progress(
             decision.resource, before.number + 1, revision=newest, started=now, has_all_keys=True
         )
+    exposures = decision.observed.exposures
+    latest = max((each.rollout for each in exposures.values()), default=0)
+    testers = decision.observed.some_hosts(it for it in exposures if exposures[it].rollout == latest)
     decision.progress = replace(
         candidates.describing(decision, progress.reopened_for_undo(request_revision), own),
+        testers=testers or before.testers or before.exposed,
         copies=before.copies,
         cause=request.cause or progress.cause,
         may_be_cancelled=request.is_by_person

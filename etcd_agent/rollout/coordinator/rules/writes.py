@@ -61,7 +61,10 @@ def without_replaced_transactions(log: GroupLog) -> GroupLog:
     for index, write in reversed(list(enumerate(log.writes))):
         later = [following.get(key, 0) for key in write.values]
         is_replaced = len(set(later)) > 1 and all(later) and not write.stable
-        if is_replaced and all(writes[at].bundle or not write.bundle for at in later):
+        # The candidate keeps it until it has the later writes too, or hosts would bake half of it.
+        if is_replaced and (
+            write not in log.free or all(writes[at].bundle or not write.bundle for at in later)
+        ):
             for key, at in zip(write.values, later, strict=True):
                 writes[at] = replace(writes[at], before={**writes[at].before, key: write.before.get(key, 0)})
             writes[index] = Write(0)
