@@ -122,13 +122,17 @@ class FleetGate:
         return outcome
 
     def _depose_old_coordinator(self) -> None:
-        """Take over from an agent of an earlier release before it can misread this host's first status."""
+        """Take over as coordinator if the present one is of an earlier release, which would misread this
+        host's status.
+        """
         with suppress(EtcdError):
             if won := Coordinator.campaign(self._client, self._config, only_against_old=True):
                 self._coordinator = CoordinatorThread(self._client, won, time.time)
 
     def _unlocked(self, apply: Callable[[ApplyStep], PassResult], step: ApplyStep) -> PassResult:
-        """Run a step without the lock, so that the leases are renewed and grants arrive meanwhile."""
+        """Call ``apply(step)`` with the lock released, so that other threads can renew leases and receive
+        answers.
+        """
         self._lock.release()
         try:
             return apply(step)
@@ -139,7 +143,11 @@ class FleetGate:
         self._lock.wait_for(lambda: False, seconds)
 
     def _tell_coordinator(self, name: str, through_store: bool) -> None:
-        """Have the coordinator read the resource's keys. Raises EtcdError."""
+        """Ask the coordinator to read the keys of the resource ``name``. Raises EtcdError.
+
+        With ``through_store``, ask by publishing this host's status. Otherwise only a coordinator that runs
+        in this process is told.
+        """
         if through_store:
             self._start_threads()
             self._member.tracked[name].publisher.is_urgent = True

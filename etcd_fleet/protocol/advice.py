@@ -22,7 +22,7 @@ def revert(revisions: Sequence[int]) -> str:
 
 
 def revert_key(key: str, first: int) -> str:
-    """Return the command that takes back all writes to a key from a revision on, in one step."""
+    """Return the command line that reverts ``key`` to its value before the revision ``first``."""
     return f"{_REVERT} --to {first - 1} --exact --yes {shlex.quote(key)}"
 
 

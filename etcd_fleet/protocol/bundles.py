@@ -91,19 +91,14 @@ class Log:
         return replace(self, holds=tuple(part for part in self.holds if part not in holds))
 
     def whole(self, part: HeldPart) -> HeldPart:
-        """Return the hold ``part`` with its list of writes extended to all that are held because they share
-        its keys.
-        """
+        """Return the hold ``part``, extended by all writes that share keys with it and so are held too."""
         return replace(part, changes=tuple(linked(self.writes, part.keys)) or part.changes)
 
 
 def take_writes(log: Log, keys: Keys, rewritten: Set[str]) -> Log:
-    """Return the log brought up to date with the store: new writes are added, applied or overwritten ones
-    dropped.
-
-    `rewritten` has the keys that were overwritten since they were logged. A write stops being stopped when
-    all its suspected values are replaced. A waiting write is released by any new write to its part, because
-    the two may pass the tests together.
+    """Return the log updated from the store: new writes are added, and applied or overwritten ones are
+    dropped. `rewritten` has the keys that were overwritten since they were logged. A stop ends when all its
+    suspected values are replaced. A waiting write is released by a new non-urgent write to its part.
     """
     holds = without_keys(log.holds, rewritten | (keys_of(log.holds) - keys.pending))
     new = writes_to(keys.pending - (log.keys - rewritten), keys)
@@ -116,7 +111,11 @@ def take_writes(log: Log, keys: Keys, rewritten: Set[str]) -> Log:
 
 
 def holds_after(before: Holds, holds: Holds, written: Collection[str], patterns: Patterns) -> Holds:
-    """Return the ``holds`` that remain after a staged write, which has taken keys out of ``before``."""
+    """Return those ``holds`` that stay in force after a non-urgent write to the keys ``written``.
+
+    Waiting writes to the same parts are released for another test. ``before`` has the holds as they were
+    before the written keys were removed from them, and ``patterns`` assigns keys to parts.
+    """
     parts = keys_by_part(written, patterns).keys()
 
     def is_due(part: HeldPart) -> bool:
@@ -134,9 +133,10 @@ def holds_after(before: Holds, holds: Holds, written: Collection[str], patterns:
 def wanted_with_write(
     store: Entries, stable: Entries, whole_holds: Holds, written: Collection[str], patterns: Patterns
 ) -> Entries:
-    """Return the keys that a host would try after a write, for a preview. ``store`` has the write already.
+    """Return the keys and values that a host would try after a write to the keys ``written``, for a preview.
 
-    The holds are as reports have them, so the suspected keys of each are those in the part that it names.
+    They are those of ``store``, which has the write already, but keys that stay held get their values from
+    ``stable``. ``whole_holds`` lists the held writes as status reports do.
     """
     writes = [change for part in whole_holds for change in part.changes]
     before: Holds = ()
@@ -149,7 +149,10 @@ def wanted_with_write(
 
 
 def writes_to(changed: Set[str], keys: Keys) -> list[Change]:
-    """Return the writes that have given these keys their stored values."""
+    """Group the ``changed`` keys into the writes that gave them their values in the store, by revision.
+
+    A deletion leaves no revision, so deleting a non-urgent key joins all non-urgent writes into one.
+    """
     puts = writes_of(keys.stored, sorted(changed))
     gone = changed - keys.stored.keys()
     joint = gone - keys.urgent
@@ -182,10 +185,10 @@ def retry(log: Log, requests: Mapping[str, int]) -> Log:
 
 
 def suspects(writes: Sequence[Change], keys: Keys, failing: Collection[str], spared: Set[str]) -> set[str]:
-    """Return the keys that may have broken a service which has loaded these writes. None of them is `spared`.
+    """Return the keys of `writes` that may have broken the service, apart from those in `spared`.
 
-    Urgent keys are suspected only if nothing else has changed. If health checks name the `failing` parts,
-    only the keys of those parts are.
+    Urgent keys are suspected only if nothing else has changed. If `failing` names parts that have changed,
+    only the keys of those parts and the templates are suspected.
     """
     changed = {key for write in writes for key in write.keys if key in keys.pending} - spared
     changed = (changed - keys.urgent) or changed
@@ -195,10 +198,10 @@ def suspects(writes: Sequence[Change], keys: Keys, failing: Collection[str], spa
 
 
 def stops_of(log: Log, keys: Keys, suspected: Set[str], common: HeldPart) -> Iterator[HeldPart]:
-    """Yield one hold that stops each logged write to the `suspected` keys.
+    """Yield a record of a stop for each logged write that last changed one of the `suspected` keys.
 
-    Separate holds let each write be corrected or retried alone. `common` has the fields that all of them
-    share.
+    Each record is a copy of `common`, which has the cause, with the details of one write filled in. So each
+    write can be corrected or retried alone.
     """
     last = {key: write for write in log.writes for key in write.keys if key in suspected}
     writes = dict.fromkeys(last.values())

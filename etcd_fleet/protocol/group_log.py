@@ -55,7 +55,7 @@ class Write(Change):
     """The revision of the latest request to try it again."""
 
     def is_read_with(self, roots: Collection[str]) -> bool:
-        """Whether it changes a key below any of these roots."""
+        """Whether this write changes a key in any of the subtrees ``roots``."""
         return any(top in roots for key in self.values for top in tops_of(key))
 
 
@@ -103,17 +103,19 @@ class GroupLog(SparseRecord):
 
     @cached_property
     def pending(self) -> tuple[Write, ...]:
-        """The writes that the stable bundle lacks."""
+        """The writes that are not yet part of the last good state."""
         return tuple(write for write in self.writes if not write.stable)
 
     @cached_property
     def carried(self) -> tuple[Write, ...]:
-        """The pending writes that the candidate has."""
+        """The pending writes that are under test: those that hosts are given to try."""
         return tuple(write for write in self.pending if write.bundle)
 
     @cached_property
     def log(self) -> Log:
-        """The pending writes and the holds, in the form in which a host without a group has them."""
+        """The pending writes and the holds on their keys, as the ``Log`` that a host without a group uses
+        too.
+        """
         return Log(self.pending, tuple(part for part in self.holds if not part.templates))
 
     @cached_property
@@ -128,7 +130,7 @@ class GroupLog(SparseRecord):
 
     @cached_property
     def whole_holds(self) -> Holds:
-        """The holds as people see them: each with all writes that stay back because of it."""
+        """The holds for display, each extended by the writes that share keys with it and so are held too."""
         wholes = (part if part.templates else self.log.whole(part) for part in self.holds)
         return tuple(replace(part, changes=tuple(map(as_change, part.changes))) for part in wholes)
 
@@ -139,7 +141,10 @@ class GroupLog(SparseRecord):
         return {key for key, at in self.left_out_of(()).items() if not at and not last[key]}
 
     def keys(self, patterns: Patterns = ()) -> Keys:
-        """Return the pending writes as the rules in ``bundles.py`` take them. Revisions stand for values."""
+        """Return the keys of the pending writes as a ``Keys`` object, for the rules in ``bundles.py``.
+
+        The log has no values, so each key's revision stands in for its value.
+        """
         after = {key: at for write in self.pending for key, at in write.values.items()}
         return Keys(
             stable={key: Entry(b"", 0) for key in after},
@@ -150,7 +155,9 @@ class GroupLog(SparseRecord):
         )
 
     def staged(self, base: Revisions) -> dict[str, int]:
-        """Return the staged keys as the store had them at ``revision``, with all pending writes."""
+        """Return the revision of each non-urgent key after applying all logged writes, even pending ones, to
+        ``base``.
+        """
         values = dict(base)
         for write in self.writes:
             values |= write.values
@@ -158,9 +165,9 @@ class GroupLog(SparseRecord):
         return {key: revision for key, revision in values.items() if revision}
 
     def left_out_of(self, included: Iterable[Write]) -> dict[str, int]:
-        """Return the keys in which a bundle differs from ``staged``, with their revisions there; 0 for none.
+        """Return the keys that keep their old values if only the ``included`` pending writes are applied.
 
-        The bundle has the stable writes and the ``included`` ones.
+        Each maps to the revision of that old value, or to 0 if the key did not exist.
         """
         own, values = set(map(id, included)), dict[str, int]()
         for write in self.writes:
@@ -171,22 +178,28 @@ class GroupLog(SparseRecord):
         return values
 
     def revisions_before(self, wanted: Revisions) -> list[int]:
-        """Return the last revisions at which the store had these values, as far as logged writes tell."""
+        """Return the store revisions just before logged writes replaced the ``wanted`` values.
+
+        ``wanted`` maps keys to the revisions of their puts. A read at a returned revision can find such a
+        value.
+        """
         replacing = (
             each for each in self.writes if any(wanted.get(key) == at for key, at in each.before.items())
         )
         return [write.revision - 1 for write in replacing]
 
     def due_for(self, roots: Collection[str], template: str) -> int:
-        """Return the number of the latest record that may have changed the files of such a host."""
+        """Return the number of the latest log version that may have changed the files of a host.
+
+        The host reads the subtrees ``roots``, and has the templates named ``template``.
+        """
         own = (each for each in self.writes if each.is_read_with(roots) or template in each.templates)
         return max([self.withdrawn, *(write.bundle for write in own)])
 
     def templates_for(self, known: Sequence[str], earlier: Sequence[str], included: Iterable[Write]) -> str:
-        """Return the name of a host's templates in the bundle with the stable and the ``included`` writes.
-
-        ``known`` are all that the host has, the deployed ones first, and ``earlier`` its stable ones, the
-        latest first. The newest deployment in the bundle decides, or else the latest that is not left out.
+        """Return the name of the templates that a host runs with the last good state plus the ``included``
+        writes. ``known`` names all templates that the host has, the deployed ones first. ``earlier`` names
+        those of its last good states, the latest first; they are used if no logged deployment applies.
         """
         own = set(map(id, included))
         left_out: list[str] = []
@@ -201,12 +214,12 @@ class GroupLog(SparseRecord):
 
 
 def as_change(write: Change) -> Change:
-    """Return what people are told of a write."""
+    """Return a plain ``Change`` with only the revision, keys, author and note of ``write``, for reports."""
     return Change(write.revision, write.keys, write.author, write.note)
 
 
 def pack(record: SparseRecord) -> bytes:
-    """Return a record as it is stored. A large one is compressed, because each host reads it."""
+    """Serialize a record for the store as JSON, which is compressed if it is large."""
     text = dump(record).encode()
     return text if len(text) <= _MOST_PLAIN_BYTES else zlib.compress(text)
 
@@ -219,11 +232,11 @@ def _unpacked(kind: Any, value: bytes) -> Any:
 
 
 def unpack(kind: type[T], value: bytes) -> T:
-    """Read what ``pack`` has made. Like ``load``, it never fails."""
+    """Parse the output of ``pack`` as a record of the type ``kind``. Like ``load``, it never fails."""
     record: T = _unpacked(kind, value)  # type: ignore[arg-type]
     return record
 
 
 def merged(bases: Mapping[str, Base]) -> dict[str, int]:
-    """Return the keys of several subtrees together."""
+    """Merge the key listings of several subtrees into one mapping from key to revision."""
     return {key: revision for base in bases.values() for key, revision in base.keys.items()}

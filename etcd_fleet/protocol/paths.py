@@ -28,9 +28,7 @@ PLAN_PARTS = 4
 
 
 def plan_part(request_key: bytes, number: int) -> bytes:
-    """Return the key that stores piece ``number`` of a request for plans (previews) that is split across
-    keys.
-    """
+    """Return the key for piece ``number`` of a plan request that is split across several keys."""
     return b"%b.part%d" % (request_key, number)
 
 
@@ -143,11 +141,11 @@ class Paths:
         return self.key("history", resource, f"{number:010}")
 
     def log(self, resource: str) -> str:
-        """Return the key of the ``GroupLog``."""
+        """Return the key that stores the resource's log of writes, a ``GroupLog``."""
         return self.key("log", resource)
 
     def base(self, resource: str, root: str) -> str:
-        """Return the key of a subtree's ``Base``."""
+        """Return the store key that lists the keys of the subtree ``root`` before the logged writes."""
         return self.key("base", resource, root)
 
     def settings(self, resource: str) -> str:

@@ -36,7 +36,7 @@ KeyAt = tuple[str, int]
 
 
 def first_of(names: Sequence[str], most: int = MOST_NAMES, separator: str = ", ") -> str:
-    """Return the first names, and the number of the others."""
+    """Join the first ``most`` names into one text, which ends with "and N more" if there are others."""
     more = f" and {len(names) - most} more" if len(names) > most else ""
     return separator.join(names[:most]) + more
 
@@ -273,7 +273,7 @@ class HostStatus(SparseRecord):
 
     @property
     def template(self) -> str:
-        """The name of its deployed templates; see ``template_names.py``."""
+        """The name of the templates that are deployed on the host; see ``template_names.py``."""
         return self.templates[0] if self.templates else ""
 
     @property
@@ -338,7 +338,9 @@ class HostFailure:
     """The service fails with the old value too, so the cause may lie elsewhere."""
 
     def names(self, write: Change) -> bool:
-        """Whether a logged write or deployment was new to the host."""
+        """Whether this failure blames ``write``: the host had newly got that write or its templates when it
+        rolled back.
+        """
         templates = getattr(write, "templates", ())
         return self.template in templates if templates else write.revision in self.writes
 

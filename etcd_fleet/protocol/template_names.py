@@ -16,7 +16,10 @@ def text_hash(name: str) -> str:
 
 
 def shaping_name(name: str) -> str:
-    """Return a name without the urgent patterns, which shape no file. The group's records have such names."""
+    """Return a template name without its last hash, that of the urgent patterns, which affect no file.
+
+    The group's records use this shorter form.
+    """
     return ".".join(name.split(".")[:2])
 
 

@@ -72,22 +72,24 @@ class ResourceState:
 
     @property
     def held(self) -> HeldParts:
-        """The holds that are not those of the open rollout, which has its own in ``blamed``."""
+        """The held writes, apart from those of the open rollout, which are in ``progress.blamed``."""
         others = (part for part in self.log.whole_holds if part not in self.progress.blamed)
         return HeldParts(tuple(others), self.log.patterns)
 
     def roots_of(self, member: str) -> frozenset[str]:
-        """Return the roots of the subtrees that a member reads."""
+        """Return the top keys of the subtrees that the agent ``member`` reads."""
         return frozenset(map(root_of, self.statuses[member].subtrees))
 
     def due_for(self, member: str) -> int:
-        """Return the number of the latest bundle that may have changed a member's files."""
+        """Return the number of the latest log version that may have changed the files of the agent
+        ``member``.
+        """
         status = self.statuses[member]
         return 0 if status.is_v2 else max(1, self.log.due_for(self.roots_of(member), status.template))
 
 
 def with_holds(progress: Progress, log: GroupLog) -> Progress:
-    """Return a rollout with the holds of its writes, if it is open."""
+    """Return the rollout record ``progress`` with its held writes in ``blamed``, if it is still open."""
     blamed = tuple(part for part in log.whole_holds if progress.is_open and part.rollout == progress.number)
     return replace(progress, blamed=blamed)
 

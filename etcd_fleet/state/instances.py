@@ -67,7 +67,9 @@ class Listing:
 
 
 def read_listing(client: Client, prefix: str) -> Listing:
-    """Read the instances below a prefix, which ends with a slash."""
+    """Read the registered service instances below ``prefix``, with their drain marks. The prefix ends with a
+    slash.
+    """
     found = client.get_prefix(prefix)
     values = {kv.key.decode(errors="surrogateescape"): kv.value.decode(errors="replace") for kv in found.kvs}
     marks = marks_in(values.items())

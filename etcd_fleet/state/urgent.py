@@ -59,7 +59,7 @@ def with_urgent_changes(
 
 
 def is_expiry(keys: Collection[str], before: Entries, after: Entries) -> bool:
-    """Whether a revision, which has changed ``keys``, has only deleted keys with a lease."""
+    """Whether a change of ``keys`` looks like the end of a lease: it has only deleted keys that had one."""
     return all(key not in after and key in before and before[key].leased for key in keys)
 
 

@@ -57,10 +57,10 @@ class ValueStore:
         at: Iterable[int] = (),
         own: Iterable[Entries] = (),
     ) -> dict[str, Entry]:
-        """Return the put of each key at its revision, without those that can be found nowhere.
+        """Return the value of each key at its revision in ``wanted``, leaving out those that cannot be found.
 
-        The store still has a put from before a compaction until its key is written again. So ``at`` has
-        further revisions to look at. ``own`` are the caller's saved keys, and ``roots`` have the copies.
+        It looks in the store, now and at the revisions ``at``, then in the store's history, in the caller's
+        saved keys ``own``, and last in the backup copies of the subtrees ``roots``.
         """
         found: dict[str, Entry] = {}
 
@@ -88,7 +88,9 @@ class ValueStore:
         return {}
 
     def copies(self, root: str) -> Iterator[Entries]:
-        """Yield the keys in each copy of a subtree, except in those that are damaged or not permitted."""
+        """Yield the keys and values of each backup copy of the subtree ``root``, skipping damaged or
+        unreadable ones.
+        """
         with suppress(PermissionDenied):
             stored = self._client.get_prefix(self.folder(root)).kvs if self._copies_prefix else ()
             for _, parts in groupby(stored, key=lambda kv: kv.key.rpartition(b"/")[0]):
@@ -97,7 +99,10 @@ class ValueStore:
                     yield from_rows(json.loads(zlib.decompressobj().decompress(packed, _MOST_BYTES)))
 
     def save(self, root: str, name: str, entries: Iterable[Entries]) -> None:
-        """Copy values of a subtree. A key can have a value in each of ``entries``."""
+        """Write a compressed backup of values from the subtree ``root`` to the store, under ``name``.
+
+        ``entries`` has several mappings, so that several values of one key can be saved.
+        """
         for index, each in enumerate(entries):
             packed = zlib.compress(json.dumps(rows_of(each)).encode())
             for start in range(0, len(packed), _PART_BYTES):
@@ -105,7 +110,7 @@ class ValueStore:
                 self._client.put(key, packed[start : start + _PART_BYTES])
 
     def delete_others(self, root: str, name: str) -> None:
-        """Delete all copies of a subtree, except those that were saved under this name."""
+        """Delete all backup copies of the subtree ``root``, except those that were saved under ``name``."""
         (start, end), (own, after) = (
             ops.prefix_of(self.folder(root)),
             ops.prefix_of(f"{self.folder(root)}{name}."),
@@ -113,5 +118,5 @@ class ValueStore:
         self._client.txn(success=[ops.delete(start, own), ops.delete(after, end)])
 
     def folder(self, root: str) -> str:
-        """Return the prefix of all copies of a subtree."""
+        """Return the key prefix below which the backup copies of the subtree ``root`` are stored."""
         return copies_folder(self._copies_prefix, self._paths.group, self._resource, root)

@@ -57,11 +57,10 @@ class Engine:
         return self.wanted.installer.work.state.record().owed is Owed.WITHHELD_RELOAD
 
     def apply(self, bundle: HostVersion | None, *, at_once: bool = False) -> PassResult:
-        """Write the files for a bundle of values and reload the service. Returns the result, and adds it to
-        ``results``.
+        """Write the files for the keys and templates in ``bundle``, and reload the service.
 
-        With None, apply no new values, and only finish what an earlier apply has left undone. ``at_once``
-        asks for an immediate apply, whatever timing the pass has.
+        Returns the result, and adds it to ``results``. With None, only finish what an earlier apply has left
+        undone. ``at_once`` skips the delays that the pass would otherwise observe.
         """
         self.keys.memory.held_parts = self.host.reported
         if bundle is None:
@@ -91,11 +90,8 @@ class Engine:
         return self.is_held(*self._inputs(bundle))
 
     def last_failed_bundle(self) -> HostVersion | None:
-        """Return the values and templates that were last rolled back, so that the pass can reconsider them.
-
-        Returns None if nothing is stopped, or if newer writes are ready to be applied instead. The agent's
-        record of the service then decides: it keeps those files out, or has found that they were not to
-        blame.
+        """Return the keys and templates that were last rolled back, so that the agent can try or report them
+        again. Returns None if nothing is stopped, or if newer writes are ready to be applied instead.
         """
         log, record = self.host.log, self.wanted.installer.work.state.record()
         stopped = [part for part in log.holds if part.is_stopped]
@@ -127,10 +123,9 @@ class Engine:
         return set()
 
     def _inputs(self, bundle: HostVersion) -> tuple[Resource, Snapshot]:
-        """Return the resource definition and the snapshot of keys from which to render a bundle's files.
+        """Return the resource settings and the snapshot of keys that are needed to render ``bundle``.
 
-        Only values that differ from those in use are marked for validation. The others have already passed
-        the schemas that applied when they were written.
+        Only the values that differ from those in use are marked for validation against the schemas.
         """
         new = keys_with_other_values(self.host.stable.entries, bundle.entries)
         resource = self.resource if bundle.template == self.keys.version.template else bundle.resource

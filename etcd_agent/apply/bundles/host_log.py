@@ -100,11 +100,9 @@ class HostLog:
         return replace(newest, entries=entries, revision=content.revision, seen=content.keys)
 
     def _values_of(self, version: HostVersion) -> Entries:
-        """Return the keys and values of a version in the form in which two versions are compared.
-
-        Outside a group, the pseudo-key ``TEMPLATES`` is added, whose value names the templates and is the
-        same after an upgrade of the agent. The trigger key is left out, because it only releases other
-        writes. So are keys that only one of the old and the new resource file reads.
+        """Return the keys and values of ``version``, prepared for comparing the values in use with the
+        store's. The trigger key is left out, and so are keys that only the old or only the new resource file
+        reads. On a host without a group, the pseudo-key ``TEMPLATES`` is added to stand for the templates.
         """
         values, ranges = dict(version.entries), {self.stable.resource.ranges, self._newest.resource.ranges}
         for each in ranges - {version.resource.ranges}:  # Other keys come and go with the resource file.
@@ -115,12 +113,10 @@ class HostLog:
         return values
 
     def _rewritten_keys(self) -> set[str]:
-        """Return the keys of pending writes that have been overwritten or deleted in the store since they
-        were logged.
+        """Return the keys of pending writes that have since been overwritten or deleted in the store.
 
-        Putting the same value again does not count, except for an urgent key that was logged together with
-        ordinary keys. A stopped urgent key that has disappeared does not count either: its lease may just
-        have ended.
+        A put of the same value counts only for an urgent key that was logged together with ordinary keys. The
+        deletion of a stopped urgent key does not count, because its lease may just have ended.
         """
         stored = self.keys.stored
         rewritten = {key for key, logged in self._digests.items() if logged != digest_of(stored.get(key))}
@@ -165,9 +161,7 @@ class HostLog:
 
     @property
     def reported(self) -> Holds:
-        """The holds for status reports. Each also lists the writes that are held because they share keys with
-        it.
-        """
+        """The records of held writes for status reports, each with all writes that share its keys."""
         return tuple(map(self.log.whole, self.log.holds))
 
     # --- what stays out ---
@@ -181,19 +175,19 @@ class HostLog:
         self.log = self.log.releasing(holds)
 
     def suspects(self, among: Set[str], outcome: PassOutcome | None = None) -> set[str]:
-        """Return the keys of ``among`` whose new values may have caused a rollback.
+        """Return the keys in ``among`` whose new values may have caused a rollback.
 
-        If ``outcome`` has health checks that name the failing parts, the keys of those parts are chosen. Keys
-        that programs maintain, such as a database's leader, are never blamed.
+        If the failed health checks in ``outcome`` name parts, such as upstreams, the keys of those parts are
+        chosen. Keys that programs maintain, such as a database's leader, are never blamed.
         """
         spared = self._newest.keys_of_programs(self.stable) | (self.keys.pending - among)
         failing = list(map(part_checked_by, outcome.findings.failing_checks)) if outcome else []
         return bundles.suspects(self.log.free, self.keys, failing, spared)
 
     def taken_back(self, before: HostVersion) -> set[str]:
-        """Return the keys whose present values in the store were in the files, until a rollback removed them.
+        """Return the keys whose newest values a rollback has just removed from the files.
 
-        ``before`` has the values from which the files were rendered before that rollback.
+        ``before`` has the values from which the files were rendered before the rollback.
         """
         return self.keys.pending.difference(keys_with_other_values(self._values_of(before), self.keys.stored))
 
@@ -202,8 +196,8 @@ class HostLog:
     ) -> None:
         """Mark the pending writes to the ``suspected`` keys as stopped, so that they are not applied again.
 
-        ``cause`` is the error to report. ``is_meant`` says that a person has rolled back each of the writes.
-        ``is_in_doubt`` says that the service may be failing for another reason.
+        ``cause`` is the error to report. Set ``is_meant`` if a person has rolled the writes back on purpose,
+        and ``is_in_doubt`` if the service may be failing for another reason.
         """
         common = HeldPart(cause=self.public(cause), old_value_fails=is_in_doubt, is_among_others=not is_meant)
         is_urgent = self._newest.entries.keys() - self._newest.staged.keys()
@@ -222,9 +216,9 @@ class HostLog:
         self.stop(withdrawn, cause, is_meant=True)
 
     def keep_earlier_holds(self) -> None:
-        """Merge the writes and holds that are saved in ``held.json`` back into the log in memory.
+        """Add the held writes that are saved in ``held.json`` to the log in memory, so that they stay held.
 
-        This is for a pass without the store's keys, which cannot tell whether those holds have ended.
+        Use this when the store's keys are unavailable, and so cannot show whether the writes were corrected.
         """
         saved = self._disk.file
         own = without_keys(self.log.holds, keys_of(saved.log.holds))

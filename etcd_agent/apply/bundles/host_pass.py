@@ -31,11 +31,10 @@ class Results(NamedTuple):
 
 
 def run_pass(engine: Engine, retries: Mapping[str, int]) -> Results:
-    """Apply all writes to a resource that neither wait nor are stopped, on a host without a group.
+    """Apply all writes to a resource that are not held, on a host without a group.
 
-    After each failure, the writes at fault are held and the rest is applied again. Writes whose earlier
-    rollback had no clear cause are tried last, so that they delay no good change. ``retries`` has the
-    requests to retry stopped writes: a key of each, with the revision of the request.
+    After each failure, hold the writes at fault and apply the rest again. ``retries`` has people's requests
+    to retry stopped writes: it maps a key of each such write to the revision of the request.
     """
     host = engine.host
     refusals = Refusals(host, engine.dry_run)
@@ -72,10 +71,10 @@ def run_pass(engine: Engine, retries: Mapping[str, int]) -> Results:
 
 
 def _next_bundle(engine: Engine, host: HostLog) -> HostVersion | None:
-    """Return the values to apply next, which include all writes that are not held; None to leave the files
-    alone.
+    """Return the keys and templates to apply next, without the held writes; None to leave the files alone.
 
-    If the old values of held keys were not saved, the waiting writes are released and tested with the rest.
+    Leaving a write out needs the old values of its keys. If those were not saved, this function first
+    releases all waiting writes, so that they are tested again with the rest.
     """
     if host.bundle() is None:  # Without the old values, a waiting write can only be tested with all others.
         host.release([part for part in host.log.holds if not part.is_stopped])
@@ -95,10 +94,9 @@ def _hold_what_failed(
     result: PassResult,
     before: HostVersion,
 ) -> bool:
-    """After a failed apply, mark the writes that may have caused it as waiting or stopped.
+    """After a failed apply, hold the writes that may have caused it. Return whether any were to blame.
 
-    Returns whether the failure could be blamed on particular writes. ``before`` has the values that were in
-    use before the apply. A service that crashes some time after a reload can get those rolled back too.
+    ``bundle`` has the values that were tried, and ``before`` those that were in use until then.
     """
     if bundle is None or not _has_failed(result):
         return False
@@ -114,11 +112,9 @@ def _hold_what_failed(
 
 
 def _is_more_to_apply(engine: Engine, host: HostLog) -> bool:
-    """Whether the pass needs another apply: a write is neither applied nor held, or the resource has a
-    trigger.
+    """Whether the agent must apply the resource once more after it has held the writes that failed.
 
-    The further apply records the trigger's put as handled. That is put off while the cause of a rollback is
-    unclear.
+    It must if other writes are still pending, or to record the put of a trigger key as handled.
     """
     is_trigger_due = bool(engine.resource.trigger) and not any(part.lacks_verdict for part in host.log.holds)
     return bool(host.log.free) or is_trigger_due
@@ -142,10 +138,8 @@ def _apply_urgent_writes(engine: Engine, host: HostLog) -> None:
 
 
 def _with_effects(engine: Engine, result: PassResult) -> PassResult:
-    """Return ``result`` with the hash of the files now on disk, and with whether any apply of the pass
-    reloaded.
-
-    One pass can apply several times. An error is returned unchanged.
+    """Return ``result``, updated with the hash of the files on disk and with whether the service was
+    reloaded. This sums up all the applies that ``engine`` has made. An error is returned unchanged.
     """
     if isinstance(result, AgentError) or engine.results == [result]:
         return result

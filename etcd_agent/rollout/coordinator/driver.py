@@ -215,7 +215,10 @@ class Coordinator:
         return decisions
 
     def _read_keys(self, resource: str, reading: _Reading, now: float) -> tuple[GroupLog, Mapping[str, Base]]:
-        """Return the resource's log and bases, with the new writes if a member may have seen any."""
+        """Return the resource's log of writes, brought up to date, and each subtree's keys before those
+        writes. The store is read only if an agent reports other keys, a refresh is requested, or the last
+        reading failed. Missing permissions and a log that is too large are reported in the log's ``error``.
+        """
         group, state = self.group, self.group.resources[resource]
         statuses = [each for each in group.living(resource).values() if not each.is_v2]
         causes: set[object] = {(name, it.name) for each in statuses for name, it in each.subtrees.items()}
@@ -250,7 +253,9 @@ class Coordinator:
         return log, bases
 
     def _missing_permission(self, readers: Readers, error: PermissionDenied) -> str:
-        """Say which subtree the coordinator may not read, with the command that permits it."""
+        """Return an error message that names the subtree which the coordinator may not read, and how to
+        permit it.
+        """
         text = f"{self._host} coordinates the group, and must read the keys of all its hosts"
         for root in sorted(readers.patterns):
             try:
@@ -264,7 +269,9 @@ class Coordinator:
         return ValueStore(self._client, self._paths, resource, copies_prefix)
 
     def _copy_values(self, decision: Decision) -> None:
-        """Copy the values that a decision's records newly name, before any host can read those."""
+        """Back up the values that ``decision`` adds to the log, so that hosts can find them after a
+        compaction.
+        """
         stored, prefix = decision.stored, decision.policy.last_good_prefix
         if prefix and decision.log.number != stored.log.number:
             roots = {root for root, base in decision.bases.items() if base != stored.bases.get(root)}
@@ -344,10 +351,9 @@ class Coordinator:
 def _fitted(
     log: GroupLog, bases: dict[str, Base], stored: Mapping[str, Base]
 ) -> tuple[GroupLog, dict[str, Base]] | None:
-    """Return the log and its bases so that each fits into a record; None if that is not possible.
-
-    A log that is too large loses its oldest stable writes, which only an undo needs. A base is measured with
-    all writes in it, so that it cannot outgrow the limit later, and a deletion always makes room.
+    """Return the log of writes and its ``bases``, shrunk to fit the store's size limit; None if they cannot
+    be. ``bases`` lists each subtree's keys before the logged writes, and ``stored`` has the bases now in the
+    store. The log shrinks by losing its oldest completed writes, which only an undo needs.
     """
     new = {root: base for root, base in bases.items() if base != stored.get(root)}
     if any(len(pack(base)) > MOST_BYTES for base in (new | writes.folded(bases, log.writes)).values()):

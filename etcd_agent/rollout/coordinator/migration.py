@@ -62,9 +62,10 @@ class _Record:
 
 
 def is_due(group: Group, resource: str) -> bool:
-    """Whether an earlier release has coordinated the resource, and the log lacks what it has decided.
+    """Whether the resource has rollout records of an earlier release that must still be converted to a log.
 
-    After the upgrade that takes a new last good state, which an old agent that leads for a moment never has.
+    Once the group has upgraded, an existing log is replaced only if an old agent has saved a newer last good
+    state.
     """
     state, paths = group.resources[resource], group.paths
     if not state.log.revision:  # Keys of the v2 API get no log.
@@ -78,7 +79,10 @@ def is_due(group: Group, resource: str) -> bool:
 
 
 def decide_during_upgrade(decision: Decision) -> bool:
-    """Decide in place of the rules, until the group and the resource are migrated. Returns whether it did."""
+    """Answer the hosts in place of the normal rollout rules while the group upgrades from an earlier release.
+
+    Returns True if it has made the decision, and False if the normal rules should run.
+    """
     awaits_upgrade, is_migrating = decision.group.awaits_upgrade, is_due(decision.group, decision.resource)
     is_left_over = is_migrating and not awaits_upgrade and decision.progress.is_open
     if is_left_over and abandonment.is_abandoned(decision):
@@ -94,7 +98,10 @@ def decide_during_upgrade(decision: Decision) -> bool:
 
 
 def _number_earlier_rollout(decision: Decision) -> bool:
-    """Tie an earlier release's open rollout to the migrated candidate. Returns whether it did."""
+    """Link a rollout that an earlier release has left open to the values under test in the converted log.
+
+    The records of its hosts and failures get the same link. Returns whether there was such a rollout.
+    """
     progress, log = decision.progress, decision.log
     if not progress.is_open or progress.bundle or progress.is_undone or not log.candidate:
         return False
@@ -137,7 +144,10 @@ class Migration:
         self.readers = replace(readers, patterns={**of_absent_hosts, **readers.patterns})
 
     def log_and_bases(self, stored: GroupLog) -> tuple[GroupLog, dict[str, Base]]:
-        """Return the log that replaces the ``stored`` one, and its bases."""
+        """Convert the rollout records of an earlier release to a log of writes that replaces ``stored``.
+
+        Returns the log, and for each subtree the keys as they were before the logged writes.
+        """
         base, writes = self._completed_rollouts(first=stored.number + 1)
         stable = max([stored.number, *(write.stable for write in writes)]) + 1
         log = GroupLog(
@@ -157,7 +167,11 @@ class Migration:
         return log, {root: Base(patterns[root], keys) for root, keys in by_root(base, self._last).items()}
 
     def _completed_rollouts(self, first: int) -> tuple[dict[str, int], list[Write]]:
-        """Return the keys of the oldest versions, and the writes of each rollout since then, for an undo."""
+        """Rebuild the writes of an earlier release's completed rollouts, so that those can still be undone.
+
+        Returns the key revisions of the oldest saved state, and the writes since then. The rollouts' sets of
+        values are numbered from ``first``.
+        """
         base: dict[str, int] = {}
         changed = defaultdict[int, dict[str, int]](dict)
         deployed = defaultdict[int, set[str]](set)
@@ -179,7 +193,9 @@ class Migration:
         return base, writes
 
     def _with_pending_writes(self, log: GroupLog, stable: Revisions) -> GroupLog:
-        """Add the held writes with their holds, and the writes of the open rollout."""
+        """Return ``log`` with the held writes and the open rollout's writes from an earlier release's
+        records. ``stable`` has the revision of each key in the last good state.
+        """
         rollout = self._open
         record = self._read(self._paths.progress(self._resource)) if rollout.number else _Record()
         targets = [replace(version, subtree=name) for name, version in record.targets.items()]
@@ -203,7 +219,9 @@ class Migration:
         return replace(log, revision=revision, writes=(*log.writes, *pending), holds=tuple(holds))
 
     def _deployed_templates(self, targets: Iterable[_Version]) -> set[str]:
-        """Return the open rollout's templates, as hashes of their texts and as the names on its hosts."""
+        """Return the text hashes and names of the new templates that an earlier release was still rolling
+        out.
+        """
         if not self._open.templates:
             return set()
         keys = (self._paths.exposure(self._resource, member) for member in self._state.exposures)
@@ -221,7 +239,11 @@ class Migration:
         told: Iterable[Change],
         at: int,
     ) -> list[Write]:
-        """Divide changes into the transactions that records have ``told`` of. ``at`` dates the rest."""
+        """Group the ``changed`` keys into writes, by the transactions that the old records list in ``told``.
+
+        ``changed`` and ``before`` have the new and the old revisions. New ``templates`` become one more
+        write. ``at`` is the revision to use where none is known.
+        """
         last = {key: change for change in told for key in change.keys}
         trigger, writes = self.readers.trigger, dict[int, Write]()
         for key, revision in changed.items():
@@ -243,7 +265,9 @@ class Migration:
         return load(_Record, stored.value if stored else b"")
 
     def _keys_of(self, version: _Version) -> dict[str, int]:
-        """Return the revisions of a version's staged keys."""
+        """Return the revision of each non-urgent key in a state of a subtree that an earlier release
+        recorded. If that state cannot be found, keys that have changed since get the placeholder ``_GONE``.
+        """
         subtree, keys = subtree_of(version.subtree), dict[str, int]()
         for entries in self._sources(version):
             staged = {key: each for key, each in entries.items() if self.readers.stages(key, each, {})}
@@ -257,7 +281,10 @@ class Migration:
         return deleted | {key: at if at <= version.revision else _GONE for key, at in keys.items()}
 
     def _sources(self, version: _Version) -> Iterator[Entries]:
-        """Yield keys that may be those of a version. The last are the present ones, with its held keys."""
+        """Yield listings of a subtree in which to look for the recorded state ``version``.
+
+        They come from the store's history, then from the backup copies, and last from the present keys.
+        """
         root, held = root_of(version.subtree), version.earlier_keys
 
         def read(revision: int) -> Iterator[Entries]:
@@ -271,7 +298,11 @@ class Migration:
 
 
 def _with_holds_of(stored: GroupLog, log: GroupLog, staged: Revisions) -> GroupLog:
-    """Keep the holds of a log that an earlier release has ignored, unless their keys have changed."""
+    """Return the newly converted ``log`` with the held writes of the earlier log ``stored`` carried over.
+
+    A write is dropped if its keys have changed since. ``staged`` has the keys' revisions according to
+    ``log``.
+    """
     kept = [
         replace(write, bundle=0)
         for write in stored.pending

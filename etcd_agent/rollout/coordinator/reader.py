@@ -47,7 +47,9 @@ class Readers:
 
     @classmethod
     def of(cls, statuses: Collection[HostStatus], bases: Mapping[str, Base]) -> Readers:
-        """Combine the members' subtrees with those of absent hosts, whose writes must be logged too."""
+        """Work out from the agents' ``statuses`` which subtrees the group reads, and which keys in them are
+        urgent. The subtrees in ``bases`` are included too, so that writes for absent hosts are still logged.
+        """
         patterns: dict[str, tuple[str, ...]] = {}
         subtrees = [subtree_of(name) for name in {name for each in statuses for name in each.subtrees}]
         for subtree in subtrees:
@@ -59,16 +61,21 @@ class Readers:
         return cls(patterns, trigger, not trigger and all(each.policy.auto_urgent for each in statuses))
 
     def lists(self, key: str) -> bool:
-        """Whether a key is urgent for all who read it, or nobody reads it."""
+        """Whether all hosts that read ``key`` list it as urgent. This is also true if no host reads it."""
         return all(is_urgent(key, self.patterns[top]) for top in tops_of(key) if top in self.patterns)
 
     def stages(self, key: str, entry: Entry | None, known: Revisions) -> bool:
-        """Whether a write needs a rollout: it is a setting, or replaces one of the ``known`` ones."""
+        """Whether a write of ``entry`` to ``key`` needs a rollout, because it is not urgent. None is a
+        deletion. A deletion, or a put that is urgent by its lease, needs one only if the key is among the
+        logged keys ``known``.
+        """
         is_setting = entry is not None and not (entry.leased and self.are_leases_urgent)
         return (is_setting or key in known) and not self.lists(key)
 
     def changed(self, known: Revisions, listing: Entries) -> list[str]:
-        """Return the staged keys whose revisions in a listing are not the known ones."""
+        """Return the non-urgent keys whose revisions in the store's ``listing`` differ from the logged ones,
+        ``known``.
+        """
         others = differing_keys(known, revisions_of(listing))
         return [key for key in others if self.stages(key, listing.get(key), known)]
 
@@ -86,7 +93,9 @@ class KeyReader:
         seen: dict[str, Entry],
         most_steps: int,
     ) -> None:
-        """``seen`` has the values of the pending writes, which this reading keeps up to date."""
+        """Prepare to add the store's new writes to ``log``, tracing at most ``most_steps`` through the
+        history. ``seen`` caches the values of the pending writes, and is updated in place.
+        """
         self.log, self.bases = log, {root: bases[root] for root in bases.keys() & readers.patterns.keys()}
         self._client, self._values, self._readers, self._seen = client, values, readers, seen
         self._most_steps = most_steps
@@ -99,7 +108,10 @@ class KeyReader:
         return read_subtrees(self._client, self._roots, revision, keys_only=True)
 
     def read(self, revision: int) -> None:
-        """Log the writes up to a revision; with a trigger, only up to its latest put."""
+        """Add the store's new writes up to ``revision`` to the log.
+
+        If the resource has a trigger key, writes after the latest put of that key are not added yet.
+        """
         if (listing := self._listing(revision)) is None:
             return  # A compaction has come in between. The hosts ask again.
         self._cover(listing, revision)
@@ -124,7 +136,9 @@ class KeyReader:
             del self._seen[key]
 
     def _trigger_puts(self, newest: int) -> list[int]:
-        """Return the revisions of the trigger's puts that the log lacks, as far as the history has them."""
+        """Return the revisions of the trigger key's puts that are not logged yet, in order and ending with
+        ``newest``.
+        """
         key, puts = self._readers.trigger, [newest]
         while len(puts) < self._most_steps and puts[0] - 1 > self.log.revision:
             earlier = (self._listing(puts[0] - 1) or {}).get(key)
@@ -140,7 +154,10 @@ class KeyReader:
         return within(self.log.staged(merged(self.bases)), self._roots)
 
     def _cover(self, listing: Entries, revision: int) -> None:
-        """Give each subtree a base for its urgent patterns. Keys that are newly staged count as stable."""
+        """Record the starting keys of each subtree that is new, or whose patterns of urgent keys have
+        changed. Keys in ``listing`` that now need rollouts join the last good state as they are. Keys that
+        have become urgent are removed from the log.
+        """
         readers, before = self._readers, Readers({root: base.urgent for root, base in self.bases.items()})
         roots = [root for root in self._roots if before.patterns.get(root) != readers.patterns[root]]
         if not roots:
@@ -158,7 +175,11 @@ class KeyReader:
     def _transactions(
         self, known: Revisions, listing: Entries, revision: int
     ) -> Iterator[tuple[int, Sequence[str], Entries, Entries]]:
-        """Yield revision and keys of each write since ``known``, with the store before and after it."""
+        """Yield the transactions that led from the logged key revisions ``known`` to the store's ``listing``.
+
+        Each is a tuple of its revision, its keys, and the listings before and after it. The listing before is
+        empty if the transaction was not traced through the history.
+        """
         steps: list[tuple[int, Sequence[str], Entries, Entries]] = []
         while (changed := self._readers.changed(known, listing)) and len(steps) < self._most_steps:
             deleted = [(key, revision) for key in changed if key not in listing]
@@ -177,7 +198,10 @@ class KeyReader:
         yield from reversed(steps)
 
     def _take(self, revision: int, keys: Sequence[str], before: Entries, after: Entries) -> None:
-        """Log one transaction, which has changed ``keys``. ``before`` is empty if the history lacks it."""
+        """Add the transaction that changed ``keys`` at ``revision`` to the log, if it needs a rollout.
+
+        ``before`` and ``after`` are the store's keys around it. ``before`` is empty if it is unknown.
+        """
         known, trigger = self._known, self._readers.trigger
         staged = [key for key in keys if self._readers.stages(key, after.get(key), known)]
         if is_expiry(keys, before, after):
@@ -208,9 +232,9 @@ class KeyReader:
         self.log = writes.with_write(self.log, write)
 
     def _unchanged(self, new: Entries, known: Revisions) -> set[str]:
-        """Return the keys whose puts have stored the known values.
-
-        A put that adds or removes a lease is a write, but ends no stop. Nor does one whose old value is gone.
+        """Return the keys in ``new`` that were only put again with the value they had at their revision in
+        ``known``. Adding or removing a lease counts as a change, except for a stopped key. A stopped key also
+        counts as unchanged if its old value cannot be found.
         """
         wanted = {key: known[key] for key in new.keys() & known.keys()}
         old = {key: each for key, each in self._seen.items() if wanted.get(key) == each.mod_revision}
@@ -238,7 +262,10 @@ class Copier:
         bases: Mapping[str, Base],
         roots: Collection[str],
     ) -> None:
-        """Copy the values that ``before`` lacks, and all values of the ``roots``, whose bases are new."""
+        """Back up the values that ``log`` refers to and the earlier log ``before`` does not, against a
+        compaction. The subtrees in ``roots``, and those with too many backups, get one full backup that
+        replaces the others.
+        """
         old, named = _named(before), _named(log)
         new = by_root(dict.fromkeys(key for key, _ in named - old), bases)
         for root in (root for root in bases if new[root] or root in roots):
@@ -261,7 +288,10 @@ class Copier:
     def _read(
         values: ValueStore, root: str, wanted: Collection[tuple[str, int]], present: Entries, log: GroupLog
     ) -> list[Entries]:
-        """Return the wanted values of a subtree, in as many tables as one key has values."""
+        """Fetch the values of the ``wanted`` pairs of key and revision below ``root``, using ``present`` as a
+        cache. Returns several mappings if a key is wanted at several revisions, since each mapping has one
+        value per key.
+        """
         tables: list[dict[str, int]] = []
         for key, revision in (pair for pair in dict.fromkeys(wanted) if root in tops_of(pair[0])):
             with suppress(StopIteration):
@@ -277,9 +307,9 @@ class Copier:
 
 
 def _named(log: GroupLog) -> set[tuple[str, int]]:
-    """Return key and revision of each value in the log, except those that no bundle can have.
+    """Return the key and revision of each old or new value in the log that a host may have to run.
 
-    Those are overwritten by a write that goes out and back together with their own.
+    A value is left out if a later write replaces it, and both writes are rolled out and undone together.
     """
     named: set[tuple[str, int]] = set()
     for _, together in groupby(log.writes, lambda write: (write.bundle, write.stable, write.undone)):

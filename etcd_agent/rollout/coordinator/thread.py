@@ -50,7 +50,7 @@ class CoordinatorThread(threading.Thread):
         self.join(_LAST_STEPS_S + 1)
 
     def notice(self, resource: str) -> None:
-        """Have the coordinator read a resource's keys now. From any thread."""
+        """Ask the coordinator to read the resource's keys now. Any thread may call this."""
         self._coordinator.noticed.add(resource)
         self._inbox.put(None)
 

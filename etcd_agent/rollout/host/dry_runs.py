@@ -81,7 +81,9 @@ class PartTester:
         )
 
     def _without_held(self, new: Sequence[Write], log: Log, *, probes: bool) -> AgentError | None:
-        """Test the candidate without those of the ``new`` writes that the log holds."""
+        """Dry-run the change under test, leaving out the ``new`` writes that ``log`` holds. Return the error,
+        or None.
+        """
         free, carried = log.free, self._versions.log.carried
         return self._test([write for write in carried if write not in new or write in free], probes=probes)
 
@@ -122,7 +124,10 @@ class PartTester:
         ]
 
     def _test(self, included: Collection[Write], *, probes: bool) -> AgentError | None:
-        """Return why the stable bundle with these writes would be refused; None if it passes."""
+        """Dry-run the last good state plus the ``included`` writes. Return the error, or None if it passes.
+
+        The probe is run only if ``probes`` is set.
+        """
         if (version := self._versions.version_with(included)) is None:
             return AgentError("the store no longer has the last good keys")
         resource, snapshot = self._versions.inputs_for(version, is_untested=True)
@@ -134,7 +139,10 @@ class PartTester:
 
 
 def _at_fault(log: Log, part: HeldPart, dry_run: Callable[[Log], AgentError | None]) -> tuple[int, ...]:
-    """Return the revision of the newest write without which the rest of a held part passes."""
+    """Find by dry runs the newest write of the held ``part`` without which the part's other writes pass.
+
+    Returns a tuple with its revision, or an empty tuple if there is no such write.
+    """
     rest = log.releasing([each for each in log.holds if not set(each.keys).isdisjoint(part.keys)])
     for write in reversed(part.changes):
         without = rest.holding([HeldPart(changes=(write,))])

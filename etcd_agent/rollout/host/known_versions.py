@@ -83,9 +83,8 @@ class KnownVersions:
         self._compare_with_log()
 
     def read_log(self, member: str) -> None:
-        """Read the log anew, with the bases of the subtrees that the host's templates read.
-
-        Raises StoreError if another cluster answers, which the guard against a replaced store cannot see.
+        """Read the group's log of writes from the store again, for the agent ``member`` and the subtrees it
+        reads. Raises StoreError if the answer comes from another cluster than the host's keys did.
         """
         roots = {root for name in self._known_templates for root in self._resource_with(name).ranges}
         self.copy.read(member, roots)
@@ -98,13 +97,15 @@ class KnownVersions:
         self._compare_with_log()
 
     def forget_store(self) -> None:
-        """Drop all that the host knows by revisions, because the store was replaced or restored."""
+        """Forget the cached log and the state that depends on revisions, because the store was replaced or
+        restored.
+        """
         self.copy.forget()
         self._urgent, self.saved.retried = None, 0
 
     @property
     def is_covered(self) -> bool:
-        """Whether the log has each key that this host stages."""
+        """Whether the coordinator's log tracks all keys for which this host needs a rollout."""
         bases = self.copy.bases
         return bool(self.log.number) and all(
             each.root in bases and set(bases[each.root].urgent) <= set(each.urgent)
@@ -112,13 +113,16 @@ class KnownVersions:
         )
 
     def _logged(self, resource: Resource) -> dict[str, int]:
-        """Return the log's staged keys that the resource reads, without those that it lists as urgent."""
+        """Return the newest logged revision of each key that ``resource`` reads, unless listed as urgent."""
         keys, patterns = self.copy.staged(resource.ranges), urgent_patterns(resource)
         named = tuple(pattern for pattern in patterns if pattern.startswith("/"))
         return {key: at for key, at in keys.items() if not is_urgent(key, named)} if named else keys
 
     def _compare_with_log(self) -> None:
-        """Set ``is_logged``. A key with a lease that the log has as a setting is urgent in no version."""
+        """Set ``is_logged`` to whether the coordinator has logged all non-urgent writes that this host has
+        seen. Also mark the leased keys that the log tracks as not urgent, so that the host treats them as the
+        log does.
+        """
         newest, saved = self.newest, self.saved
         logged, trigger = self._logged(newest.resource), trigger_key(newest.resource)
         leased = (key for key, entry in newest.entries.items() if entry.leased and key in logged)
@@ -137,7 +141,10 @@ class KnownVersions:
         self.is_logged = self.is_v2 or (has_all and self.is_covered)
 
     def _with_present_settings(self, version: HostVersion) -> HostVersion:
-        """Return a version with the deployed urgent patterns. Those shape no file, and so need no rollout."""
+        """Return ``version`` with the settings for urgent keys taken from the host's present resource file.
+
+        Those settings change no file, and so need no rollout.
+        """
         version, urgent = version.with_urgency_of(self.newest.resource), self.newest.resource.rollout.urgent
         if version.resource.rollout.urgent == urgent:
             return version
@@ -147,7 +154,11 @@ class KnownVersions:
     # --- bundles ---
 
     def take_bundles(self) -> None:
-        """Set ``stable`` and ``wanted`` by the log."""
+        """Work out from the log which keys and templates this host should run.
+
+        ``stable`` becomes the last good state, and ``wanted`` that state plus the writes under test. Each is
+        None if it is not available.
+        """
         if self.is_v2:
             self.stable = self.wanted = self.newest
             return
@@ -165,12 +176,12 @@ class KnownVersions:
 
     @property
     def carried(self) -> list[Write]:
-        """The writes of the candidate that concern this host."""
+        """The pending writes that are under test and change keys or templates of this host."""
         return self.own(self.log.carried)
 
     @property
     def latest_retry(self) -> int:
-        """The revision of the latest request to retry a write of the candidate."""
+        """The revision of the latest request to retry a write that is under test."""
         return max((self.log.retried, *(write.retried for write in self.log.carried)))
 
     def own(self, writes: Iterable[Write]) -> list[Write]:
@@ -179,14 +190,20 @@ class KnownVersions:
         return [write for write in writes if write.is_read_with(roots) or name in write.templates]
 
     def _is_ahead(self) -> bool:
-        """Whether a bundle has a transaction with urgent keys that this host's watch has not brought yet."""
+        """Whether the log has released a transaction with urgent keys that this host's watch has not
+        delivered yet.
+        """
         writes = () if self.is_logged else self.own(self.log.writes)
         return any(
             write.bundle and write.urgent and write.revision > self.newest.revision for write in writes
         )
 
     def _settle_urgent_keys(self) -> None:
-        """Follow the urgent keys, except those of transactions that the coordinator has not logged yet."""
+        """Update the values of the urgent keys that the host should run to the newest ones.
+
+        An urgent key that was written together with ordinary keys keeps its old value until the coordinator
+        has logged that transaction.
+        """
         newest, earlier, revision = self.newest, self._urgent or self.saved.current, self.log.revision
         if self.is_logged or newest.revision <= revision or not newest.expects_urgent_keys:
             self._urgent = newest
@@ -197,7 +214,9 @@ class KnownVersions:
         self._urgent = self.with_present_urgent_keys(self._with_present_settings(earlier or newest))
 
     def version_with(self, included: Collection[Write]) -> HostVersion | None:
-        """Return the stable bundle with these pending writes and the urgent keys; None if a value is gone."""
+        """Return the keys and templates of the last good state, plus the ``included`` writes and the urgent
+        keys. Returns None if one of the values can no longer be found.
+        """
         log, newest, urgent = self.log, self.newest, self._urgent or self.newest
         resource = self._resource_with(
             log.templates_for(
@@ -235,7 +254,10 @@ class KnownVersions:
         )
 
     def with_unlogged_writes(self) -> HostVersion | None:
-        """Return the running version with the writes that the log lacks; None if one may end a hold."""
+        """Return the keys and templates in use, plus the writes that the coordinator has not logged yet.
+
+        Returns None if the effect of those writes is uncertain, as when one of them may release a held write.
+        """
         newest, running = self.newest, self.running()
         keys = differing_keys(revisions_of(newest.staged), self._logged(newest.resource))
         patterns, held = newest.patterns, keys_of(self.log.whole_holds)
@@ -245,9 +267,10 @@ class KnownVersions:
         return running.with_keys_of(newest.entries, keys) if running and is_certain else None
 
     def _left_out(self, resource: Resource, included: Collection[Write], urgent: Entries) -> dict[str, int]:
-        """Return the earlier revisions of the keys whose pending writes a bundle lacks; 0 for no value.
+        """Return the keys that keep their old values if only the ``included`` pending writes are applied.
 
-        An urgent key waits for its transaction only until it is written again.
+        Each maps to its old revision, or to 0 if it did not exist. An urgent key of a skipped transaction is
+        among them, unless ``urgent`` shows that it has been written again.
         """
         patterns, pending = urgent_patterns(resource), self.log.pending
 
@@ -267,7 +290,7 @@ class KnownVersions:
         }
 
     def _values_of(self, wanted: Revisions, resource: Resource) -> dict[str, Entry] | None:
-        """Return the values of these revisions; None if any is gone."""
+        """Return the value of each key at its revision in ``wanted``; None if any cannot be found."""
         present = self.newest.entries
         found = {key: present[key] for key, at in wanted.items() if self.newest.seen.get(key) == at}
         if missing := {key: at for key, at in wanted.items() if key not in found}:
@@ -280,7 +303,9 @@ class KnownVersions:
         return list(dict.fromkeys([shaping_name(self.newest.template), *self.saved.templates]))
 
     def _resource_with(self, name: str) -> Resource:
-        """Return the resource with the templates of this name; the deployed ones if the host lacks those."""
+        """Return the resource with the saved templates called ``name``, or with the deployed ones if none are
+        saved.
+        """
         deployed = self.newest.resource
         saved = (
             self.saved.resource_with(name, deployed) if name != shaping_name(self.newest.template) else None
@@ -288,7 +313,7 @@ class KnownVersions:
         return replace(saved, rollout=deployed.rollout) if saved else deployed
 
     def new_writes(self, before: Entries, after: Entries) -> list[Write]:
-        """Return the logged writes that the keys ``after`` have, and that the keys ``before`` lack."""
+        """Return the logged writes whose non-urgent values are in ``after`` but not in ``before``."""
         changed, revisions = set(keys_with_other_values(before, after)), revisions_of(after)
         return [
             write
@@ -349,7 +374,7 @@ class KnownVersions:
         return self.saved.target if self.files.is_unfinished else self.saved.current
 
     def is_stable(self, version: HostVersion | None) -> bool:
-        """Whether the version has the templates and the staged values of the stable bundle."""
+        """Whether ``version`` has the templates and values of the last good state, apart from urgent keys."""
         return version is not None and self.stable is not None and self.stable.equals_except_urgent(version)
 
     def with_present_urgent_keys(self, version: HostVersion) -> HostVersion:

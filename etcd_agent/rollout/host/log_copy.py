@@ -39,7 +39,9 @@ class LogCopy:
         return self._client.cluster_id
 
     def read(self, member: str, roots: Collection[str]) -> None:
-        """Read the log and the member's exposure, and the bases of these roots if they may have changed."""
+        """Refresh this copy of the log from the store, with the record of whether agent ``member`` ran the
+        change. The starting keys of the subtrees in ``roots`` are read too, if they may have changed.
+        """
         state = self._read_records(member, ())
         if state.log.based != self.log.based or self._roots != set(roots):
             state = self._read_records(member, roots)
@@ -59,7 +61,9 @@ class LogCopy:
         self.log, self.bases, self._roots, self._staged, self._values = GroupLog(), {}, frozenset(), {}, {}
 
     def staged(self, roots: tuple[str, ...]) -> dict[str, int]:
-        """Return the staged keys below these roots, with all pending writes."""
+        """Return the revision of each non-urgent key below ``roots``, after all logged writes, even pending
+        ones.
+        """
         if roots not in self._staged:
             self._staged[roots] = within(self.log.staged(merged(self.bases)), roots)
         return self._staged[roots]
@@ -69,12 +73,14 @@ class LogCopy:
         return read_subtrees(self._client, roots, revision) if revision else None
 
     def remember(self, before: Entries, after: Entries) -> None:
-        """Keep the values that newer keys have replaced, because a bundle may still have them."""
+        """Cache the values in ``before`` that ``after`` has replaced or deleted, since the host may still
+        need them.
+        """
         if before is not after:
             self._values |= {(key, it.mod_revision): it for key, it in before.items() if after.get(key) != it}
 
     def forget_unnamed(self) -> None:
-        """Drop the values that the log does not name."""
+        """Drop the cached values that no logged write has as its old or new value."""
         if self._values:
             named = {
                 pair for each in self.log.writes for pair in (*each.values.items(), *each.before.items())
@@ -82,7 +88,11 @@ class LogCopy:
             self._values = {pair: self._values[pair] for pair in named & self._values.keys()}
 
     def find(self, wanted: Revisions, roots: Collection[str], own: Iterable[Entries]) -> dict[str, Entry]:
-        """Return the put of each key at its revision, as far as it can be found."""
+        """Return the value of each key at its revision in ``wanted``, leaving out those that cannot be found.
+
+        It looks in the cache, the store, the host's saved keys ``own``, and the backups of the subtrees
+        ``roots``.
+        """
         if missing := {key: at for key, at in wanted.items() if (key, at) not in self._values}:
             revisions = [*self.log.revisions_before(missing), self.log.revision]
             found = self._store.find(missing, roots, at=revisions, own=own)

@@ -350,9 +350,8 @@ class Membership:
         self._must_write_all = True
 
     def _own_slots(self) -> dict[str, int]:
-        """Return the lease ID of each rollout slot that this member occupies in the store, by resource.
-
-        The store is asked because an agent can be killed after taking a slot, before it learns that it has.
+        """Read from the store which rollout slots this agent holds, and return their lease IDs by resource
+        name. This also finds slots that the agent took before it was restarted.
         """
         slots = ((load(Slot, kv.value), kv.lease) for kv in self._client.get_prefix(self.paths.slots).kvs)
         own = ((slot, lease) for slot, lease in slots if slot.host == self._record.host)

@@ -96,7 +96,10 @@ class OwnRecords:
         self._rendered: tuple[HostVersion, str] | None = None
 
     def _policy_of(self, resource: Resource) -> Rollout:
-        """Return the settings for the coordinator. Without a prefix, it makes no copies of the values."""
+        """Return the resource's rollout settings, as this host reports them to the coordinator.
+
+        ``last_good_prefix`` is cleared if values may not be backed up.
+        """
         return resource.rollout if self._may_copy else replace(resource.rollout, last_good_prefix="")
 
     # --- requests and grants ---
@@ -136,7 +139,7 @@ class OwnRecords:
 
     @property
     def is_retry_due(self) -> bool:
-        """Whether a person wants another attempt with the wanted bundle, although it was rolled back."""
+        """Whether a person has asked this host to try a change again that was rolled back."""
         return self.is_asked_to_retry or self._has_retried_write
 
     def take_retry(self, versions: KnownVersions) -> None:
@@ -211,7 +214,9 @@ class OwnRecords:
         self.unwritten_failure = replace(self._failure_of(attempt, result, resource), is_late=True)
 
     def note_new_writes(self, writes: Sequence[Change], template: str) -> None:
-        """Add to a new failure which writes and templates the host had not run before."""
+        """Add the ``writes`` and ``template`` that were rolled back to the failure report that is not yet
+        published. Does nothing if there is no such report.
+        """
         if self.unwritten_failure is not None:
             revisions = tuple(write.revision for write in writes[-_MOST_WRITES:])
             self.unwritten_failure = replace(self.unwritten_failure, writes=revisions, template=template)
@@ -226,7 +231,10 @@ class OwnRecords:
         return bool(revisions) and all(revisions.get(key, 0) == at for key, at in self._crashed_with.items())
 
     def _untouched_parts(self) -> set[str]:
-        """Return the parts that the candidate leaves alone. Keys outside of all parts may affect any."""
+        """Return the names of the parts, such as upstreams, whose keys the change under test does not touch.
+
+        The set is empty if it changes one of the resource's other keys, which may affect every part.
+        """
         patterns = self._wanted.resource.parts if self._wanted else ()
         changed = keys_by_part(self._changed_keys, patterns)
         if self._wanted is None or not patterns or OTHER_KEYS in changed:
@@ -272,7 +280,9 @@ class OwnRecords:
     # --- the keys and the bundle ---
 
     def name_keys(self, versions: KnownVersions) -> None:
-        """Say which keys the host has read. An unchanged subtree keeps its revision, to spare a write."""
+        """Update the host's status with a hash and revision of each subtree it has read, and its rollout
+        settings. A subtree whose keys are unchanged keeps its old revision, which saves a write to the store.
+        """
         newest, earlier = versions.newest, self.status.subtrees
         subtrees = {}
         for name, new in newest.subtrees.items():
@@ -285,9 +295,9 @@ class OwnRecords:
             self.withdraw_request()
 
     def take_bundle(self, versions: KnownVersions) -> None:
-        """Become PENDING if the wanted bundle is another one, and say which log the status is about.
-
-        A change of urgent keys alone is named only when the pass ends, so the host keeps state and ticket.
+        """Update the host's status after it has read the log: the log's version, the templates, and what it
+        runs. If the host is now to run other templates or non-urgent values, its errors are cleared, and it
+        becomes PENDING.
         """
         log, newest, wanted, before = versions.log, versions.newest, versions.wanted, self._wanted
         names = {version.name for version in self.status.subtrees.values()}
@@ -319,7 +329,9 @@ class OwnRecords:
         self.note_running(versions)
 
     def note_running(self, versions: KnownVersions) -> None:
-        """Say which bundle the files on the disk come from."""
+        """Record in the host's status the number of the log version from whose values the files on disk were
+        rendered.
+        """
         current, wanted = versions.saved.current, versions.wanted
         running = 0 if versions.files.hash else None
         if self.status.state == HostState.DONE and not versions.files.held:
@@ -374,7 +386,7 @@ class OwnRecords:
     # --- single facts ---
 
     def note(self, **fields: Any) -> None:
-        """Set fields of the status. Most passes change none, and need no copy of it."""
+        """Set these fields of the host's status in memory, if any of them differs."""
         if any(getattr(self.status, name) != value for name, value in fields.items()):
             self.status = replace(self.status, **fields)
 

@@ -95,7 +95,9 @@ class HostParts:
         return result
 
     def _held_by_group(self) -> Holds:
-        """Return the group's holds of this host's keys and templates, unless the host runs those writes."""
+        """Return the group's records of held writes that concern this host, except for writes that it runs
+        anyway.
+        """
         versions = self._versions
         is_done = self._records.status.state == HostState.DONE
         lacking = [write for write in versions.own(versions.log.pending) if not (is_done and write.bundle)]
@@ -108,10 +110,8 @@ class HostParts:
         )
 
     def _marked(self, parts: Holds, result: PassResult) -> Holds:
-        """Return the holds, with ``is_stopped_elsewhere`` set on stopped writes that this host has not rolled
-        back.
-
-        Such a write does not count as a failure of this host. Nothing is marked if ``result`` shows that the
+        """Return ``parts`` with ``is_stopped_elsewhere`` set on the stopped writes that this host did not
+        roll back. Those do not count as failures of this host. Nothing is marked if ``result`` shows that the
         host is waiting for something other than a stopped change.
         """
         records, versions = self._records, self._versions
@@ -130,10 +130,7 @@ class HostParts:
         )
 
     def _with_awaited_trigger(self, outcome: PassOutcome) -> PassOutcome:
-        """Return ``outcome`` with a note on whether newer writes wait for the next put of the trigger key.
-
-        The apply itself cannot tell, because it got only the keys as of the latest put.
-        """
+        """Return ``outcome`` with a note on whether newer writes wait for the next put of the trigger key."""
         newest = self._versions.newest
         if not newest.resource.trigger or self._versions.is_v2:
             return outcome

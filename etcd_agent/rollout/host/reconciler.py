@@ -65,9 +65,9 @@ class _Postponed(Exception):
 
 
 def _pauses_s(members: int) -> list[float]:
-    """Return ``_WAITS_S`` with those pauses joined that are too short for a group of this size.
+    """Return the pauses, in seconds, between a host's reads of the log in a group of ``members`` agents.
 
-    All members see a write at the same moment, and wait for the same log.
+    In a large group the short pauses of ``_WAITS_S`` are merged, because all agents read at the same time.
     """
     short = [pause_s for pause_s in _WAITS_S if pause_s < members / _READINGS_PER_S]
     return [sum(short), *_WAITS_S[len(short) :]] if short else list(_WAITS_S)
@@ -197,7 +197,9 @@ class Reconciler:
         return result_of_pass(self._earlier, result)
 
     def _step(self, kind: ApplyKind, version: HostVersion) -> None:
-        """Apply a version on the way to the wanted bundle. Raises _Postponed."""
+        """Apply ``version`` as an intermediate step, and keep the result. Raises _Postponed if the step must
+        wait.
+        """
         self._earlier.append(self.runner.apply(kind, version))
         if is_postponed(self._earlier[-1]):
             raise _Postponed(self._earlier[-1])
@@ -234,16 +236,16 @@ class Reconciler:
 
     @property
     def _is_log_behind(self) -> bool:
-        """Whether the coordinator has yet to read keys that this host has."""
+        """Whether this host has seen writes that the coordinator has not logged yet."""
         versions = self._versions
         return not versions.is_logged and not (
             versions.is_covered and versions.log.revision > versions.newest.revision
         )
 
     def _would_change_no_file(self) -> bool:
-        """Whether the writes that the log lacks leave the files alone, so that they can be logged in batches.
-
-        Only a host that has seen such writes before spends a rendering on this question.
+        """Whether a trial rendering shows that the writes which are not logged yet would leave the files
+        unchanged. Returns False without rendering unless the host is up to date and has been seeing routine
+        writes.
         """
         versions, status = self._versions, self._records.status
         if (
@@ -263,7 +265,10 @@ class Reconciler:
             self._records.exposure = self._versions.copy.exposure
 
     def _with_missing_writes(self, result: PassResult) -> PassResult:
-        """Return the result so that no report claims a write which the host's bundle still lacks."""
+        """Return ``result``, corrected so that it does not report writes as applied which the host has not
+        got yet. It becomes WAITING if the coordinator has not logged them. If they wait for a later rollout,
+        its revision is lowered to before them.
+        """
         versions = self._versions
         if (
             not isinstance(result, PassOutcome)
@@ -283,7 +288,10 @@ class Reconciler:
     # --- before the wanted bundle ---
 
     def _keep_files(self) -> PassResult:
-        """Follow only the urgent keys, because the host cannot get its bundle."""
+        """Apply only the urgent keys, because the host cannot get the other values that it should run.
+
+        Returns an error if those values are lost, and otherwise a result that says that the host is waiting.
+        """
         records, versions = self._records, self._versions
         is_gone = (
             versions.is_covered and versions.is_logged and bool(versions.log.stable or versions.log.candidate)
@@ -299,7 +307,10 @@ class Reconciler:
         return result_of_pass(self._earlier, PassOutcome(WAITING, versions.newest.revision, detail=detail))
 
     def _go_to_base(self, base: HostVersion | None, needs_stage: bool) -> None:
-        """Do what must not wait for the host's stage: apply urgent keys, and go to the base."""
+        """Apply what need not wait for the host's turn in a rollout: the urgent keys, and the values in
+        ``base``. ``base`` is what the host may run already, usually the last good state. It is applied here
+        only if ``needs_stage`` says that a newer change must wait for that turn.
+        """
         records, versions = self._records, self._versions
         kind = versions.kind_of_step_to(base) if base else ApplyKind.RESTORE
         has_slot = records.may_take_slot and records.status.request != ApplyKind.URGENT
@@ -317,14 +328,20 @@ class Reconciler:
             self._apply_urgent_keys()  # In case the restore has failed.
 
     def _apply_urgent_keys(self) -> None:
-        """Apply the running version with newer urgent keys, if any. That gives up an unfinished change."""
+        """Apply the newer values of urgent keys, if any, on top of the values in use. This abandons an
+        unfinished change.
+        """
         if self._versions.lacks_urgent_keys() and (running := self._versions.running()):
             self._step(ApplyKind.URGENT, running)
 
     # --- the wanted bundle ---
 
     def _kind_for(self, wanted: HostVersion, *, needs_stage: bool, force: bool) -> ApplyKind:
-        """Return the kind of the step to the wanted bundle, which decides what that has to wait for."""
+        """Return whether applying ``wanted`` is a change, a restore, a repair or an update of urgent keys.
+
+        That decides what the host must wait for. ``needs_stage`` says that the values need their turn in a
+        rollout.
+        """
         if self._records.attempt is not None:
             return self._records.attempt.kind  # Finish the step that holds the slot.
         if needs_stage:
@@ -394,7 +411,9 @@ class Reconciler:
         return None
 
     def _unless_wanted_has_failed(self, postponed: PassResult) -> PassResult:
-        """Return the result of a pass that has not come to the wanted bundle. A wait hides no failure."""
+        """Return the result ``postponed``, or the earlier failure if the values that the host waits to apply
+        have failed. So a report that the host is waiting does not hide an error.
+        """
         wanted, files = self._versions.wanted, self._versions.files
         if wanted is None or not has_kind(postponed, WAITING):
             return postponed
@@ -409,9 +428,10 @@ class Reconciler:
     # --- after ``etcd-py-agent rollback`` ---
 
     def _is_held_by_hand(self, *, is_overruled: bool) -> bool:
-        """Whether a rollback by hand has outlasted the manifest's own hold, which ends with any key.
+        """Whether a manual rollback must stay in force, although the record of the files no longer shows it.
 
-        ``VersionFile.held`` ends only with a staged key or a template. 0.6.0 has recorded nothing else.
+        That record is cleared by a change of any key. Here only a non-urgent key, a template or
+        ``is_overruled`` ends the rollback. ``VersionFile.held`` is updated accordingly.
         """
         versions, saved = self._versions, self._versions.saved
         if not (saved.held or versions.files.is_held_by_hand):

@@ -108,7 +108,9 @@ class VersionFile:
         return with_definition(present, found) if (found := next(definitions, None)) else None
 
     def note_stable(self, version: HostVersion) -> None:
-        """Note the templates of the stable bundle. The next ``save`` records them."""
+        """Remember the templates of ``version`` as those of the last good state. The next ``save`` writes
+        them to disk.
+        """
         name = shaping_name(version.template)
         if self.stable_templates[:1] != [name]:
             self.stable_templates = list(dict.fromkeys([name, *self.stable_templates]))[:_KEPT_DEFINITIONS]

@@ -14,7 +14,7 @@ from etcd_fleet.protocol.records import MOST_NAMES
 
 
 def _visible(decision: Decision, members: Iterable[str], write: Write) -> set[str]:
-    """Return the keys of a write that reach any of these members. Hosts that read alike are asked once."""
+    """Return the keys of ``write`` that can reach the files of any of the agents in ``members``."""
     observed = decision.observed
     kinds = {
         (observed.roots[member], observed.statuses[member].hidden, observed.statuses[member].template): member
@@ -24,7 +24,10 @@ def _visible(decision: Decision, members: Iterable[str], write: Write) -> set[st
 
 
 def _is_proven(decision: Decision, write: Write, done: Collection[str]) -> bool:
-    """Whether a working service has run the write, with each of its keys that reaches a living host."""
+    """Whether ``write`` is fully tested by the agents in ``done``, not counting those that report an error.
+
+    Together they must have run every key of the write that reaches any living host.
+    """
     statuses = decision.observed.statuses
     run = _visible(decision, (member for member in done if not statuses[member].error), write)
     return bool(run) and run >= _visible(decision, statuses, write)
@@ -76,7 +79,7 @@ def finish(decision: Decision, tally: Tally) -> None:
 
 
 def accept_without_rollout(decision: Decision) -> None:
-    """Make the writes stable that have changed no file on any of their readers."""
+    """Add pending writes to the last good state without a rollout if they changed no file on any host."""
     observed, log = decision.observed, decision.log
     if decision.progress.is_open or not log.candidate or not observed.statuses:
         return
@@ -102,7 +105,10 @@ def accept_without_rollout(decision: Decision) -> None:
 
 
 def _accept(decision: Decision, proven: Collection[Write], of_rollout: Collection[Write]) -> None:
-    """Make proven writes stable, except those that follow a pending write to one of their keys."""
+    """Add the ``proven`` writes to the last good state, and mark those in ``of_rollout`` as this rollout's.
+
+    A write stays pending if an earlier write to one of its keys does.
+    """
     log, number = decision.log, decision.next_number
     accepted, own, staying = set(map(id, proven)), set(map(id, of_rollout)), set[str]()
     changed = []

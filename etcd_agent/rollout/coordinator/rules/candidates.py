@@ -25,7 +25,10 @@ _REST_S = 30.0
 
 
 def log_deployments(decision: Decision) -> None:
-    """Log the templates that members have got, and drop the pending ones that no member has any longer."""
+    """Add the templates that were newly deployed on hosts to the log, as pending changes.
+
+    Remove a pending deployment from the log when no host has its templates any more.
+    """
     statuses, writes = decision.observed.statuses, list(decision.log.writes)
     for member, status in statuses.items():
         is_new = len(status.templates) > 1 and not status.bundle
@@ -44,10 +47,10 @@ def log_deployments(decision: Decision) -> None:
 
 
 def _add_deployment(decision: Decision, writes: list[Write], member: str) -> None:
-    """Add a member's templates to the pending deployment of the same text, or begin a deployment.
+    """Record the new templates of the agent ``member`` in the list ``writes``, which is changed in place.
 
-    Hosts can have settings of their own in one deployment, so a new text or the name without layers shows
-    that it is the same. New settings on the host that has rolled it back are a correction.
+    They join the entry of the same deployment on other hosts, if there is one. Otherwise they get a new
+    entry, as does a correction on the host that has rolled the deployment back.
     """
     name, stable, *common = decision.observed.statuses[member].templates
     # No name is in two pending deployments, because the stop of one would hold the other too.
@@ -70,7 +73,10 @@ def _add_deployment(decision: Decision, writes: list[Write], member: str) -> Non
 
 
 def wanted_writes(decision: Decision) -> list[Write]:
-    """Return the writes that may go out: those that nothing holds back, and that a living host can test."""
+    """Return the pending writes that may be rolled out: those that are not held, and that a living host
+    reads. Deployments of templates, writes already under test, and writes that share keys with any of these
+    count too.
+    """
     log, observed = decision.log, decision.observed
     roots = frozenset[str]().union(*observed.roots.values())
     read = [each for each in log.free if each.templates or each.bundle or each.is_read_with(roots)]
@@ -79,9 +85,10 @@ def wanted_writes(decision: Decision) -> list[Write]:
 
 
 def cut(decision: Decision) -> None:
-    """Cut a candidate of the wanted writes, if those have changed and need not wait for the open rollout.
+    """Update the candidate, the set of pending writes that hosts are to test, to all that may be rolled out.
 
-    A candidate whose writes are all held stays, so that hosts go on testing it.
+    New writes may have to wait for the running rollout. If all writes are held, the candidate stays as it is,
+    so that hosts go on testing it.
     """
     log, wanted = decision.log, wanted_writes(decision)
     newer = [write for write in wanted if not write.bundle]
@@ -100,10 +107,10 @@ def cut(decision: Decision) -> None:
 
 
 def _may_replace(decision: Decision, newer: Sequence[Write]) -> bool:
-    """Whether newer writes go into the candidate now. Counts the replacement if they do.
+    """Whether the ``newer`` writes may join the open rollout now. If so, this may be noted in the log.
 
-    A newer write may be a correction, so as a rule it does. But a steady writer must not keep a rollout from
-    ending. Once hosts have had to begin again, only a repair and the first correction of each key get in.
+    Usually they may. But once hosts have had to start over, only new templates, a fix for a failing part and
+    the first correction of each key get in, so that constant writes cannot keep a rollout from ending.
     """
     log, progress, observed = decision.log, decision.progress, decision.observed
     keys = {key for write in newer for key in write.keys}
@@ -130,7 +137,10 @@ def _may_replace(decision: Decision, newer: Sequence[Write]) -> bool:
 
 
 def follow(decision: Decision) -> None:
-    """Begin or replace the rollout if the candidate changes files that no rollout has changed yet."""
+    """Begin a rollout if pending writes change a host's files, replacing an open rollout that lacks them.
+
+    Then update the keys and changes that the open rollout's record lists.
+    """
     observed, previous = decision.observed, decision.progress
     if previous.is_undo_in_force:
         return  # The undo must end before another rollout begins.
@@ -150,7 +160,9 @@ def follow(decision: Decision) -> None:
 
 
 def _without_hidden(decision: Decision, own: Sequence[Write]) -> Progress:
-    """Return the rollout's record without the writes that the hosts' own layers have turned out to hide."""
+    """Return the rollout's record without the writes whose keys every host overrides with a later layer of
+    keys. The keys of the writes in ``own`` are kept.
+    """
     progress, hidden = decision.progress, filter(decision.observed.is_hidden, decision.log.carried)
     keys = {key for write in hidden for key in write.keys}.difference(*(write.keys for write in own))
     return replace(
@@ -161,7 +173,7 @@ def _without_hidden(decision: Decision, own: Sequence[Write]) -> Progress:
 
 
 def _has_newer_change(decision: Decision, member: str) -> bool:
-    """Whether a candidate after the one that began the rollout has changed the member's files."""
+    """Whether writes since the start of the open rollout change the files of the agent ``member``."""
     observed, bundle = decision.observed, decision.progress.bundle
     if since := observed.statuses[member].since:
         return since > bundle
@@ -205,7 +217,10 @@ def _begin(decision: Decision) -> None:
 
 
 def writes_of_rollout(decision: Decision) -> list[Write]:
-    """Return the candidate's writes, without those that have changed no file: hidden ones, and later ones."""
+    """Return the writes under test that belong to the open rollout.
+
+    That leaves out writes which every host overrides with other keys, and later writes to unrelated keys.
+    """
     progress = decision.progress
     carried = [write for write in decision.log.carried if not decision.observed.is_hidden(write)]
     own = [write for write in carried if write.bundle <= progress.bundle]
@@ -214,7 +229,9 @@ def writes_of_rollout(decision: Decision) -> list[Write]:
 
 
 def describing(decision: Decision, progress: Progress, writes: Sequence[Write]) -> Progress:
-    """Return the record of a rollout with these writes added to what people are told of it."""
+    """Return the rollout record ``progress`` with the keys, authors and templates of ``writes`` added for
+    display.
+    """
     last = {key: write for write in writes for key in write.keys}
     written = {*progress.keys, *last}
     keys = dict.fromkeys(sorted((written - decision.log.transient) or written))

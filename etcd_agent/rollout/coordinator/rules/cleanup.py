@@ -89,9 +89,9 @@ def delete_outdated_records(decision: Decision) -> None:
 
 
 def _delete_earlier_records(decision: Decision) -> None:
-    """Delete what ``migration.py`` has read once a rollout has outdated it, for the sake of the way back.
+    """Delete an earlier release's rollout records once a newer rollout has ended and no write is held.
 
-    An old agent that returns needs it for its first files, and to keep held writes out.
+    Until then they are kept, because an agent that is downgraded needs them.
     """
     keys = decision.stored.earlier_records
     written = max(map(decision.group.revision_of, keys), default=0)

@@ -108,12 +108,15 @@ class Decision:
 
     @property
     def next_number(self) -> int:
-        """The number that the log gets if this decision changes it, and that of each bundle it cuts."""
+        """The sequence number that the log gets if this decision changes it.
+
+        A set of values that this decision prepares for the hosts gets the same number.
+        """
         return self.context.log.number + 1
 
     @property
     def base(self) -> dict[str, int]:
-        """The keys of all bases."""
+        """The revision of each key before the logged writes, for all subtrees together."""
         return merged(self.bases)
 
     @property
@@ -159,7 +162,11 @@ class Decision:
         self.writes[key] = RecordWrite(None, is_guarded)
 
     def change_log(self, *, is_withdrawal: bool = False, **fields: Any) -> None:
-        """Set fields of the log. After a withdrawal, each member must read it again before it counts."""
+        """Set these fields in this decision's copy of the log.
+
+        Set ``is_withdrawal`` if the change takes back values that hosts were given. An agent's status then
+        counts only after the agent has read the new log.
+        """
         if is_withdrawal:
             fields["withdrawn"] = self.next_number
         if changed := {name: value for name, value in fields.items() if value != getattr(self.log, name)}:
@@ -168,7 +175,9 @@ class Decision:
                 self.observed = ObservedState(self.group, self.resource, self.log)
 
     def put_log(self) -> None:
-        """Plan to write the bases that have changed, and then the log if anything has."""
+        """Add the log and the subtrees' starting keys to this decision's writes to the store, where they have
+        changed.
+        """
         stored, number = self.stored, self.next_number
         for root in sorted(self.bases.keys() | stored.bases.keys()) if self.bases != stored.bases else ():
             if (base := self.bases.get(root)) != stored.bases.get(root):

@@ -31,12 +31,14 @@ def find(decision: Decision, stage: PresentStage) -> str | None:
 
 
 def _testers(stage: PresentStage, write: Write) -> list[str]:
-    """Return the members that have baked a bundle with the write."""
+    """Return the agents that have run ``write`` and stayed healthy for the bake time."""
     return [each for each in stage.tally.tested if stage.observed.exposures[each].bundle >= write.bundle]
 
 
 def _lacking(stage: PresentStage, members: Iterable[str]) -> list[str]:
-    """Return the members with a change that none has baked. One for a single host needs no canary."""
+    """Return the agents in ``members`` that would get a changed key which no host has run for the bake time
+    yet. A write that only one host reads is ignored, because it needs no canary.
+    """
     observed, lacking = stage.observed, dict[str, None]()
     for write in observed.log.carried:
         if write.bundle <= stage.progress.bundle and len(observed.readers_of(write)) > 1:

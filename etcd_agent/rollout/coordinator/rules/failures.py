@@ -94,7 +94,7 @@ def _latest_failure(decision: Decision) -> HostFailure:
 
 
 def _stop_of_candidate(decision: Decision) -> HeldPart | None:
-    """Return a hold that stops a write of the candidate. It outlasts the record of the failure."""
+    """Return the record that says why a write or template under test was stopped; None if there is none."""
     log = decision.log
     names = {name for write in log.carried for name in (*write.keys, *write.templates)}
     return next((it for it in log.holds if it.has_verdict and names & {*it.keys, *it.templates}), None)

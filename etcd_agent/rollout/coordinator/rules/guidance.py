@@ -33,7 +33,10 @@ def guide_members(decision: Decision) -> None:
 
 
 def _bundle_to_read(decision: Decision, member: str, *, is_asked: bool) -> int:
-    """Return the number of a log that the member needs, and would not read and report by itself; else 0."""
+    """Return the number of the log version that the agent ``member`` must be told to read; 0 if there is
+    none. An agent that will read the log by itself is not told. ``is_asked`` says that fresh statuses are
+    requested.
+    """
     observed, log = decision.observed, decision.log
     status, needed = observed.statuses[member], 0
     if status.is_v2 or status.state == HostState.STARTING:
@@ -57,9 +60,9 @@ def _bundle_to_read(decision: Decision, member: str, *, is_asked: bool) -> int:
 
 
 def _watchers(decision: Decision) -> set[str]:
-    """Return the few hosts that should keep running health checks while a rollout is open.
+    """Return the few agents that should repeat their health checks while the rollout is open.
 
-    They are the ones that were exposed first and have baked, because a slow fault shows there first.
+    They are the first that ran the change and passed the bake time, because a slow fault shows there first.
     """
     progress, exposures = decision.progress, decision.stored.exposures
     if not progress.is_open or progress.is_undone:

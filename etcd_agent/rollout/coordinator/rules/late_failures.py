@@ -11,9 +11,9 @@ from etcd_fleet.state.undo_scope import is_undoable, undo_request
 
 
 def request_undo(decision: Decision) -> bool:
-    """Request the undo of a completed rollout that enough hosts blame. Returns whether it did.
-
-    If all its hosts have rolled it back, the undo moves none. It only keeps the writes from hosts that come.
+    """Request the undo of a completed rollout if enough hosts have since rolled it back. Return whether it
+    did. Enough means all of its hosts, or more than ``max_failures`` if the policy has ``on_failure =
+    "undo"``.
     """
     observed, undo = decision.observed, decision.stored.undo
     final = [failure for failure in decision.stored.failures.values() if not failure.retries]

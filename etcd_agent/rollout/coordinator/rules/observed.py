@@ -91,11 +91,13 @@ class ObservedState:
         return tuple(sorted(map(self.host_of, members))[:MOST_NAMES])
 
     def readers_of(self, write: Write) -> list[str]:
-        """Return the members that read a key of a pending write, or have its templates."""
+        """Return the agents that read a key of the pending ``write``, or have its templates."""
         return [member for member in self.statuses if any(each is write for each in self.pending_for(member))]
 
     def is_hidden(self, write: Write) -> bool:
-        """Whether a write has readers, and each has a later layer that overrides all of its keys."""
+        """Whether ``write`` affects no host, because all that read its keys override them with a later layer
+        of keys.
+        """
         is_overridden = not self._hidden.isdisjoint(write.keys)
         return is_overridden and not any(self.visible_keys(member, write) for member in self.statuses)
 
@@ -111,20 +113,25 @@ class ObservedState:
         return record.host if record else ""
 
     def due(self, member: str) -> int:
-        """Return the number of the latest bundle that may have changed the member's files."""
+        """Return the number of the latest log version that may have changed the files of the agent
+        ``member``.
+        """
         status = self.statuses[member]
         return 0 if status.is_v2 else max(1, self._due_for(self.roots[member], status.template))
 
     def pending_for(self, member: str) -> tuple[Write, ...]:
-        """Return the pending writes that concern the member."""
+        """Return the pending writes that change keys or templates of the agent ``member``."""
         return self._pending_for(self.roots[member], self.statuses[member].template)
 
     def carried_for(self, member: str) -> list[Write]:
-        """Return those of them that the candidate has."""
+        """Return the writes under test that change keys or templates of the agent ``member``."""
         return [write for write in self.pending_for(member) if write.bundle]
 
     def visible_keys(self, member: str, write: Write) -> set[str]:
-        """Return the keys of a write that can reach the member's files; for a deployment, one empty name."""
+        """Return the keys of ``write`` that the agent ``member`` reads and does not override with other keys.
+
+        If the write deploys that agent's templates, return a set with only the empty string.
+        """
         keys = (key for key in write.values if not self.roots[member].isdisjoint(tops_of(key)))
         own = set(keys).difference(self.statuses[member].hidden)
         return {""} if self.statuses[member].template in write.templates else own
@@ -138,7 +145,11 @@ class ObservedState:
         return member in self.up_to_date and self.has_asked(member)
 
     def has_asked(self, member: str) -> bool:
-        """As ``wants_change``, but also if the candidate has got further writes since the member's status."""
+        """Whether the agent ``member`` has asked to apply the change under test, or has refused it.
+
+        Unlike ``wants_change``, this stays true if more writes have joined the change since the agent
+        reported.
+        """
         status = self.statuses[member]
         has_rendered = status.state in (HostState.READY, HostState.REFUSED)
         is_for_change = has_rendered and status.request == ApplyKind.CHANGE

@@ -27,7 +27,10 @@ _REFUSED = (Reason.PROBE_FAILS, Reason.HOST_REFUSES)
 def stop(
     decision: Decision, writes: Sequence[Write], common: HeldPart, failing: Collection[str] = ()
 ) -> None:
-    """Stop the values of these pending writes that the store still has. ``failing`` narrows them to parts."""
+    """Mark the pending ``writes`` as stopped, so that hosts leave them out. Keys written again since are
+    skipped. ``common`` has the fields to put in each record of a stop, such as the cause. If ``failing``
+    names parts that the writes have changed, only the keys of those parts are blamed.
+    """
     log, keys = decision.log, decision.log.keys()
     last = {key: write.revision for write in log.pending for key in write.keys}
     revisions = {write.revision for write in writes}
@@ -49,7 +52,10 @@ def stop(
 
 
 def stop_failed(decision: Decision, failures: Sequence[HostFailure]) -> None:
-    """Stop the pending writes that were new to hosts which have rolled back, and ask for the undo if due."""
+    """Stop the pending writes that the hosts in ``failures`` have rolled back.
+
+    If the policy has ``on_failure = "undo"``, also request the undo of the open rollout.
+    """
     # A host that has got the writes one by one, and has kept some, clears those for the other hosts too.
     narrowest = (
         it for it in failures if not any(set() < set(each.writes) < set(it.writes) for each in failures)
@@ -66,7 +72,10 @@ def stop_failed(decision: Decision, failures: Sequence[HostFailure]) -> None:
 
 
 def stopping_failures(decision: Decision) -> list[HostFailure]:
-    """Return the rollbacks that stop the open rollout, even if a newer write has come meanwhile."""
+    """Return the hosts' rollbacks of the writes under test, if they suffice to stop the rollout; else an
+    empty list. One suffices in the first of several stages, or if no host is done. Otherwise it takes more
+    than ``max_failures``.
+    """
     progress, paths = decision.progress, decision.paths
     own = [
         failure
@@ -80,7 +89,10 @@ def stopping_failures(decision: Decision) -> list[HostFailure]:
 
 
 def record(decision: Decision) -> None:
-    """Note the cause of a stopped rollout. Hold the writes that block it, for as long as they do."""
+    """Record why the open rollout cannot go on, and hold the writes that block it.
+
+    When the rollout runs again, clear the cause and release those writes.
+    """
     progress, log = decision.progress, decision.log
     if not progress.is_open or progress.is_undone:
         return
@@ -100,7 +112,7 @@ def record(decision: Decision) -> None:
 
 
 def _refused(decision: Decision) -> Holds:
-    """Note why members refuse the change, and return the writes that they blame."""
+    """Return a hold for each part whose writes hosts refuse, and save the error as the rollout's cause."""
     progress, observed, log = decision.progress, decision.observed, decision.log
     statuses = {observed.host_of(member): observed.statuses[member] for member in sorted(observed.up_to_date)}
     refusals = {host: status for host, status in statuses.items() if status.error}
@@ -129,12 +141,18 @@ def _refused(decision: Decision) -> Holds:
 
 
 def _cause(first: str, latest: str) -> str:
-    """Return the first cause, unless the account in use has failed or recovered since."""
+    """Choose which error to show as the cause of a refusal: normally the ``first`` one.
+
+    The ``latest`` is chosen if there is no first, or if either says that the login in use is refused.
+    """
     return latest if not first or (latest and OLD_IS_REFUSED in first + latest) else first
 
 
 def _in_way_of_repair(decision: Decision) -> Iterator[HeldPart]:
-    """Yield the writes to working parts, if another resource's halt keeps them and a repair behind them."""
+    """Yield holds for the writes to healthy parts, so that a fix for a failing part can go out during a halt.
+
+    Yields nothing unless the change under test has such a fix.
+    """
     observed, log = decision.observed, decision.log
     failing = {
         name for member in observed.up_to_date for name in observed.statuses[member].health.failing or ()
@@ -150,7 +168,9 @@ def _in_way_of_repair(decision: Decision) -> Iterator[HeldPart]:
 
 
 def release(decision: Decision) -> None:
-    """End the holds that a person has retried, and those for which what they have waited for has come."""
+    """Release the held writes that a person has asked to retry, and those whose reason for being held has
+    ended.
+    """
     log, stored, paths = decision.log, decision.stored, decision.paths
     if stored.release is not None:
         decision.delete(paths.release(decision.resource), is_guarded=True)
@@ -172,7 +192,7 @@ def release(decision: Decision) -> None:
 
 
 def retry(decision: Decision, parts: Collection[HeldPart]) -> None:
-    """Send held writes out again, also to the hosts that have rolled them back."""
+    """Release the writes that ``parts`` hold, so that even hosts that rolled them back try them again."""
     log, keys = decision.log, keys_of(map(decision.log.log.whole, parts))
     names = {name for part in parts for name in part.templates}
     own = [each for each in log.pending if keys.intersection(each.keys) or names.intersection(each.templates)]
@@ -191,7 +211,7 @@ def retry(decision: Decision, parts: Collection[HeldPart]) -> None:
 
 
 def is_corrected(decision: Decision) -> bool:
-    """Whether a key of the rollout has a newer write, which gets a rollout of its own even beside a retry."""
+    """Whether a key of the rollout has a newer pending write, which the rollout does not list."""
     progress = decision.progress
     listed = {change.revision for change in progress.changes}
     newer = (it for it in decision.log.pending if it.revision > max(listed, default=progress.revision))
@@ -199,7 +219,7 @@ def is_corrected(decision: Decision) -> bool:
 
 
 def _is_retried(decision: Decision, part: HeldPart) -> bool:
-    """Whether a person has asked for the retry of the hold's rollout."""
+    """Whether a person has asked to retry the rollout in which the writes of ``part`` were held."""
     request, progress = decision.stored.release, decision.progress
     if progress.is_open and part.rollout == progress.number:
         return not progress.is_undone and decision.group.revision_of(decision.paths.retry) > part.revision
@@ -207,7 +227,9 @@ def _is_retried(decision: Decision, part: HeldPart) -> bool:
 
 
 def _is_over(decision: Decision, part: HeldPart) -> bool:
-    """Whether the reason of a hold has ended."""
+    """Whether the writes of ``part`` need not be held any more, as when a halt has ended or a test now
+    passes.
+    """
     observed, log = decision.observed, decision.log
     if part.state == State.WAITING_SLOT:
         return decision.group.halt is None
@@ -234,7 +256,10 @@ def _is_over(decision: Decision, part: HeldPart) -> bool:
 
 
 def testers(decision: Decision) -> dict[str, tuple[str, ...]]:
-    """Choose one member for each held part, so that a wrong password is not sent by all hosts."""
+    """Choose one agent to keep testing each held part, and return the names of the parts by agent.
+
+    Only one tests, so that a wrong password is not sent by all hosts.
+    """
     observed = decision.observed
     tests: dict[str, tuple[str, ...]] = {}
     for part in decision.log.holds:

@@ -66,9 +66,8 @@ def begin_if_requested(decision: Decision) -> bool:
 
 
 def _take_back(decision: Decision, first: int) -> None:
-    """Drop the candidate, and return to the stable bundle before the one of this number.
-
-    Later writes that have changed no file are pending again too, because no host has run them alone.
+    """Reset the last good state to what it was before the log version ``first``, and cancel the change under
+    test. All writes that were accepted since then become pending again, even those that changed no file.
     """
     writes = tuple(
         each if 0 < each.stable < first else replace(each, bundle=0, stable=0, undone=each.stable)
@@ -80,7 +79,11 @@ def _take_back(decision: Decision, first: int) -> None:
 def _stop_undone(
     decision: Decision, request: RolloutRequest, own: list[Write], to: int, *, is_further: bool
 ) -> None:
-    """Stop the writes that a person has seen listed, or else those that the failures speak against."""
+    """Mark the writes that an undo takes back as stopped, so that they do not go out again.
+
+    For a person's ``request``, those are the writes that the command has listed. For an automatic one, they
+    are the writes that hosts have rolled back, or else all of ``own``, the writes of the undone rollouts.
+    """
     progress, cause = decision.progress, f"undone by {request.by}"
     if request.is_by_person:
         shown = [each for each in decision.stored.rollouts() if to < each.number <= request.rollout]
@@ -212,7 +215,7 @@ def _members_not_back(decision: Decision) -> set[str]:
 
 
 def _stuck(decision: Decision, away: Set[str]) -> set[str]:
-    """Return those of the members that cannot go back."""
+    """Return the agents in ``away`` that report an error in restoring the last good state."""
     observed = decision.observed
     return {member for member in away & observed.up_to_date if observed.statuses[member].restore_error}
 

@@ -18,7 +18,10 @@ _MOST_WRITES = 40
 
 
 def with_write(log: GroupLog, write: Write) -> GroupLog:
-    """Add a pending write. It ends the stop of each value that it replaces, and the wait of its parts."""
+    """Return the log with ``write`` added as pending.
+
+    Stopped values that it overwrites are no longer held, and waiting writes to the same parts are released.
+    """
     # When the lease of a stopped write ends, nobody has asked to delete the setting before it.
     leased = {key for each in log.pending for key in each.leased if write.values.get(key) == 0}
     holds = without_keys(log.holds, set(write.keys) - leased)
@@ -28,7 +31,11 @@ def with_write(log: GroupLog, write: Write) -> GroupLog:
 
 
 def with_same_values(log: GroupLog, puts: Revisions, leased: Collection[str]) -> GroupLog:
-    """Give values the revisions and leases of later puts of the same values, which are no writes."""
+    """Return the log with updated revisions for keys that were put again with unchanged values.
+
+    ``puts`` has the new revisions, and ``leased`` those keys that now have a lease. Such puts need no
+    rollout.
+    """
     writes, remaining = list(log.writes), dict(puts)
     for index in reversed(range(len(writes))):
         if own := {key: remaining.pop(key) for key in writes[index].values.keys() & remaining.keys()}:
@@ -41,7 +48,7 @@ def with_same_values(log: GroupLog, puts: Revisions, leased: Collection[str]) ->
 
 
 def without_urgent_keys(log: GroupLog, keys: Collection[str]) -> GroupLog:
-    """Take keys out of the logged writes, because their present values are urgent."""
+    """Return the log with ``keys`` removed from all writes and holds, because those keys are now urgent."""
 
     def without(write: Write) -> Write:
         return replace(
@@ -56,7 +63,9 @@ def without_urgent_keys(log: GroupLog, keys: Collection[str]) -> GroupLog:
 
 
 def without_replaced_transactions(log: GroupLog) -> GroupLog:
-    """Drop each pending transaction whose values are all replaced, so that it ties their writes no longer."""
+    """Return the log without the pending transactions whose keys have all been overwritten by separate
+    writes. Those later writes can then be held or rolled out independently of each other.
+    """
     writes, following = list(log.writes), dict[str, int]()
     for index, write in reversed(list(enumerate(log.writes))):
         later = [following.get(key, 0) for key in write.values]
@@ -76,9 +85,9 @@ def without_replaced_transactions(log: GroupLog) -> GroupLog:
 def trimmed(
     log: GroupLog, bases: Mapping[str, Base], depth: int = UNDO_DEPTH
 ) -> tuple[GroupLog, dict[str, Base]]:
-    """Move the stable writes before the last ``depth`` rollouts into the base.
+    """Shorten the log by merging the accepted writes from before the last ``depth`` rollouts into ``bases``.
 
-    Returns the log and the changed bases.
+    ``bases`` has each subtree's keys before the logged writes. Returns the log, and the bases that changed.
     """
     is_long = len(log.writes) > _MOST_WRITES
     writes = _without_overwritten(log.writes) if is_long else log.writes
@@ -98,7 +107,9 @@ def trimmed(
 
 
 def folded(bases: Mapping[str, Base], stable: Collection[Write]) -> dict[str, Base]:
-    """Return the bases that these stable writes change, with the writes in them."""
+    """Apply the ``stable`` writes to the subtrees' key listings in ``bases``, and return the listings they
+    touch.
+    """
     log, keys = GroupLog(writes=tuple(stable)), dict.fromkeys(chain(*(each.values for each in stable)))
     return {
         root: replace(bases[root], keys=within(log.staged(bases[root].keys), [root]))
@@ -108,7 +119,10 @@ def folded(bases: Mapping[str, Base], stable: Collection[Write]) -> dict[str, Ba
 
 
 def _without_overwritten(writes: tuple[Write, ...]) -> tuple[Write, ...]:
-    """Merge each write into the next one to its keys, if that has all of them and is as far along."""
+    """Return ``writes`` with each fully overwritten write merged into the one that overwrites it.
+
+    Two writes are merged only if they belong to the same rollout and are equally far along in it.
+    """
     kept: dict[int, Write] = {}
     last: dict[str, int] = {}
     for index, write in enumerate(writes):
