@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import math
 import threading
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
@@ -105,7 +105,7 @@ class Services:
         if not has(files, "bad"):
             self.unwell_at[name] = math.inf
         elif self.unwell_at.get(name, math.inf) == math.inf:
-            self.unwell_at[name] = world.now + world.random.choice((0, 0.6)) * world.policy.bake_s
+            self.unwell_at[name] = world.now + world.random.choice(world.failure_delays) * world.policy.bake_s
         self.running[name], getcurrent().wakes_at = files, world.now  # The bake time begins no earlier.
         self.host.tell(world.loaded, name, files)
         return "reloaded"
@@ -172,13 +172,16 @@ INLINE_THREADS = SimpleNamespace(Thread=InlineThread, Event=threading.Event, Con
 
 
 @contextmanager
-def replaced(owner, name, value):
-    original = getattr(owner, name)
-    setattr(owner, name, value)
+def replaced(*attributes):
+    """Each of them is an owner, a name and a value."""
+    originals = [(owner, name, getattr(owner, name)) for owner, name, _ in attributes]
+    for owner, name, value in attributes:
+        setattr(owner, name, value)
     try:
         yield
     finally:
-        setattr(owner, name, original)
+        for owner, name, value in originals:
+            setattr(owner, name, value)
 
 
 class ApplyingHost(Host):
@@ -269,15 +272,13 @@ class ApplyingHost(Host):
         """Run a pass up to its next wait, in which it sees this host's disk, virtual time and no threads."""
         clock = SimpleNamespace(monotonic=lambda: self.world.now)
         paths = SimpleNamespace(path=SimpleNamespace(lexists=self.disk.files.__contains__))
-        with ExitStack() as stack:
-            for owner, name, value in (
-                *((module, "threading", INLINE_THREADS) for module in (dry_run, impatient, survey)),
-                *((module, "time", clock) for module in (dry_run, health, survey)),
-                (applier, "os", paths),
-                (applier, "unexpected", self._note_bug),
-                (redact, "_here", thread_state),
-            ):
-                stack.enter_context(replaced(owner, name, value))
+        with replaced(
+            *((module, "threading", INLINE_THREADS) for module in (dry_run, impatient, survey)),
+            *((module, "time", clock) for module in (dry_run, health, survey)),
+            (applier, "os", paths),
+            (applier, "unexpected", self._note_bug),
+            (redact, "_here", thread_state),
+        ):
             result = how(running)
         if self.findings:
             raise self.findings[0]

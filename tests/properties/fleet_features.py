@@ -27,6 +27,8 @@ class Plain(Parts):
     host_type = ApplyingHost
     safety = Safety()
     events = {}
+    failure_delays = (0, 0.6)
+    """After which shares of the bake time a bad value can fail."""
 
     def with_features(self, resource):
         return resource

@@ -312,6 +312,19 @@ def test_a_repair_of_the_files_loses_no_retry():
     assert len(world.loads[value]) == 2
 
 
+def test_a_rollback_after_a_restart_counts_although_a_newer_write_has_come():
+    world = FEATURES["plain"](0, has_parts=False, hosts=2)
+    world.failure_delays = (0.6,)
+    bad = world.write(b="bad")["b"]
+    world.time_until(lambda: bad in world.values("b"), 30)
+    newer = world.write(a="good")
+    world.run(2)
+    for host in world.hosts:
+        host.start()
+    world.expect(newer, "the newer write is stopped")
+    assert len(world.loads[bad]) == 1
+
+
 def test_an_undo_stops_no_write_that_came_after_its_listing():
     world = FEATURES["plain"](0, has_parts=False, hosts=2)
     listed = world.write(b="good")["b"]

@@ -148,10 +148,12 @@ class Reconciler:
         is_sent_back = records.grant is not None and records.grant.is_undo
         if is_sent_back:
             records.drop_attempt()
-        if records.attempt is not None and versions.saved.target is not None:
+        # A restart forgets the attempt, but its result must still count against its own writes.
+        is_interrupted = records.has_unfinished_bake and versions.files.is_unfinished and not is_sent_back
+        if (records.attempt or is_interrupted) and versions.saved.target is not None:
             target = versions.with_present_urgent_keys(versions.saved.target)
             if wanted is None or not target.equals(wanted):
-                self._step(records.attempt.kind, target)
+                self._step(records.attempt.kind if records.attempt else ApplyKind.CHANGE, target)
         if wanted is None:
             return self._keep_files()
 

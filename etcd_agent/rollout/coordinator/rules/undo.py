@@ -90,8 +90,9 @@ def _stop_undone(
         seen = {change.revision for each in shown for change in each.changes}
         if not all(each.has_all_keys for each in shown):
             seen.update(write.revision for write in own)
-        waiting = [it for part in decision.stored.progress.blamed for it in part.changes]
-        revisions = {*(each.revision for each in (*own, *waiting) if each.revision in seen)}
+        latest = decision.stored.progress  # If an undo is in force already, no write is carried any longer.
+        others = (*latest.changes, *(it for part in latest.blamed for it in part.changes))
+        revisions = {each.revision for each in (*own, *others) if each.revision in seen}
         revisions.update(
             write.revision for write in own if write.templates or write.bundle <= progress.bundle
         )

@@ -49,17 +49,18 @@ def with_same_values(log: GroupLog, puts: Revisions, leased: Collection[str]) ->
 
 def without_urgent_keys(log: GroupLog, keys: Collection[str]) -> GroupLog:
     """Return the log with ``keys`` removed from all writes and holds, because those keys are now urgent."""
-
-    def without(write: Write) -> Write:
-        return replace(
-            write,
-            keys=tuple(key for key in write.keys if key not in keys),
-            values={key: at for key, at in write.values.items() if key not in keys},
-            urgent=tuple(key for key in write.urgent if key not in keys),
-        )
-
-    writes = tuple(each for each in map(without, log.writes) if each.values or each.templates)
+    remaining = (_without_keys(write, keys) for write in log.writes)
+    writes = tuple(each for each in remaining if each.values or each.templates)
     return replace(log, writes=writes, holds=without_keys(log.holds, keys)) if keys else log
+
+
+def _without_keys(write: Write, keys: Collection[str]) -> Write:
+    return replace(
+        write,
+        keys=tuple(key for key in write.keys if key not in keys),
+        values={key: at for key, at in write.values.items() if key not in keys},
+        urgent=tuple(key for key in write.urgent if key not in keys),
+    )
 
 
 def without_replaced_transactions(log: GroupLog) -> GroupLog:
@@ -68,17 +69,16 @@ def without_replaced_transactions(log: GroupLog) -> GroupLog:
     """
     writes, following = list(log.writes), dict[str, int]()
     for index, write in reversed(list(enumerate(log.writes))):
-        later = [following.get(key, 0) for key in write.values]
-        is_replaced = len(set(later)) > 1 and all(later) and not write.stable
+        later = {key: following[key] for key in write.values if key in following}
+        rest = write.values.keys() - later.keys()
+        is_replaced = len({*later.values(), *rest}) > 1 and rest <= log.transient and not write.stable
         # The candidate keeps it until it has the later writes too, or hosts would bake half of it.
-        if is_replaced and (
-            write not in log.free or all(writes[at].bundle or not write.bundle for at in later)
-        ):
-            for key, at in zip(write.values, later, strict=True):
+        is_needed = write in log.free and write.bundle and not all(writes[at].bundle for at in later.values())
+        if is_replaced and not is_needed:
+            for key, at in later.items():
                 writes[at] = replace(writes[at], before={**writes[at].before, key: write.before.get(key, 0)})
-            writes[index] = Write(0)
-        else:
-            following |= dict.fromkeys(write.values, index)
+            writes[index] = _without_keys(write, later)
+        following |= dict.fromkeys(writes[index].values, index)
     return replace(log, writes=tuple(each for each in writes if each.values or each.templates))
 
 
