@@ -18,6 +18,7 @@ from functools import partial
 from etcd_agent.apply.announcer import Announcer
 from etcd_agent.apply.audit import Audit
 from etcd_agent.apply.bundles.engine import Engine
+from etcd_agent.apply.bundles.group_stops import GroupStops
 from etcd_agent.apply.bundles.held_file import HeldFile
 from etcd_agent.apply.bundles.host_log import Disk, FindWrites, HostLog
 from etcd_agent.apply.bundles.host_pass import run_pass
@@ -124,6 +125,7 @@ class ResourceApplier:
         self._without_held_writes = without_held_writes
         self._state_dir = config.state_dir
         self._held_files: dict[str, HeldFile] = {}
+        self._group_stops: dict[str, GroupStops] = {}
         self._other_parts: dict[str, PassOutcome | None] = {}
         self._announcer = Announcer(config.host_id, plugins, audit, context.manifest)
         self._planner = Planner(config, plugins, context)
@@ -457,6 +459,8 @@ class ResourceApplier:
         if keys is None:
             return self._announced(wanted, Pass.apply)
 
+        if not resource.rollout.group:
+            self._stops_of_group(resource).hand_over(self._held_file(resource))
         host = self._host_log(keys.version)
         if wanted.override is Override.ALL:
             host.release(host.log.holds)
@@ -503,6 +507,12 @@ class ResourceApplier:
             folder = f"{self._state_dir}/resources/{resource.name}"
             self._held_files[resource.name] = HeldFile(self._context.files, folder)
         return self._held_files[resource.name]
+
+    def _stops_of_group(self, resource: Resource) -> GroupStops:
+        if resource.name not in self._group_stops:
+            folder = f"{self._state_dir}/resources/{resource.name}"
+            self._group_stops[resource.name] = GroupStops(self._context.files, folder)
+        return self._group_stops[resource.name]
 
     def _host_log(self, version: HostVersion) -> HostLog:
         """Return this host's own log against a version."""
@@ -586,6 +596,7 @@ class ResourceApplier:
         held = result.held_parts if isinstance(result, AgentError) else result.findings.held_parts
         if snapshot and held is not None:
             self._context.memory(resource).held_parts = held
+            self._stops_of_group(resource).note(held, resource, snapshot.entries)
         return result
 
     def _run_step_with_holds(self, gate: Gate, wanted: Pass, step: ApplyStep) -> PassResult:

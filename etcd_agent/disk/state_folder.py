@@ -278,7 +278,7 @@ class StateFolder:
         if not keeps_stage:
             self.stage.remove()
         self._files.remove_directory(f"{self._path}/overlay")
-        for name in (_MANIFEST, _SERVICE, "leased", "acls", "held.json", "drained"):
+        for name in (_MANIFEST, _SERVICE, "leased", "acls", "held.json", "group-stops.json", "drained"):
             self._files.discard(f"{self._path}/{name}")
         self.generations.keep(generations)
 

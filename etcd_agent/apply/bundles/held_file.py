@@ -66,8 +66,8 @@ class HeldFile:
     The file exists only while a write is held. A damaged file counts as empty.
     """
 
-    def __init__(self, files: FileSystem, folder: str) -> None:
-        self._files, self._path = files, f"{folder}/held.json"
+    def __init__(self, files: FileSystem, folder: str, name: str = "held.json") -> None:
+        self._files, self._path = files, f"{folder}/{name}"
         self._stored = _Content()
         with contextlib.suppress(FilesError):
             if state := files.read(self._path):

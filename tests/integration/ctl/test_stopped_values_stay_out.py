@@ -1,6 +1,7 @@
-"""Without `--retry`, neither a revert nor `--sync-only` gives a host a stopped value."""
+"""Without `--retry`, neither a revert, nor `--sync-only`, nor leaving its group gives a host a stopped value."""
 
 import re
+import signal
 from types import SimpleNamespace
 
 import pytest
@@ -26,6 +27,11 @@ cmd = "! grep -q bad HOST/app.conf"
 with_and_without_a_group = pytest.mark.parametrize(
     "shop", [True, False], ids=["group", "alone"], indirect=True
 )
+
+
+def leave_group(host):
+    settings = host / "agent.toml"
+    settings.write_text(re.sub(r"(?s)\[rollout\].*?\n\n", "", settings.read_text()))
 
 
 @pytest.fixture
@@ -54,8 +60,7 @@ def shop(tmp_path, request):
             host = tmp_path / name
             (host / "conf.d/app.toml").write_text(RESOURCE.replace("HOST", str(host)))
             if not getattr(request, "param", True):
-                settings = host / "agent.toml"
-                settings.write_text(re.sub(r"\[rollout\][^\0]*?\n\n", "", settings.read_text()))
+                leave_group(host)
         client.put("/shop/value", "first")
         fleet.start("h00")
         wait_until(lambda: "APPLIED" in ctl("fleet").stdout, "the first value")
@@ -133,3 +138,24 @@ def test_a_retry_does_not_warn_of_the_write_that_it_sends_out(shop):
     wait_until(lambda: shop.ctl("rollout", "status", "web").stdout.count("is held") == 2, "both stops")
     warning = shop.ctl("put", "/shop/more", "1", "--retry").stderr.partition("Warning")[2]
     assert "/shop/value" in warning and "/shop/more" not in warning
+
+
+@pytest.mark.parametrize("is_template", [False, True], ids=["key", "template"])
+def test_a_host_that_leaves_its_group_keeps_an_undone_change_out(shop, tmp_path, is_template):
+    host = tmp_path / "h00"
+    if is_template:
+        resource = host / "conf.d/app.toml"
+        resource.write_text(resource.read_text().replace('contents = "', 'contents = "new '))
+        shop.fleet.signal("h00", signal.SIGHUP)
+        wait_until(lambda: "#3: DONE" in shop.ctl("rollout", "status", "web").stdout, "the template")
+    else:
+        shop.write("put", "/shop/value", "wrong")
+    assert shop.ctl("rollout", "undo", "web", "--yes", "--no-keys").returncode == 0
+    wait_until(lambda: "is held" in shop.fleet.run("h00", "status").stdout, "the undo")
+    leave_group(host)
+    shop.fleet.restart("h00", signal.SIGTERM)
+    shop.client.put("/shop/more", "1")
+    wait_until(lambda: (host / "app.conf").read_text().endswith("1"), "the next write")
+    assert (host / "app.conf").read_text() == "first 1"
+    assert shop.fleet.run("h00", "apply", "--force", "app").returncode == 0
+    assert (host / "app.conf").read_text() == ("new first 1" if is_template else "wrong 1")
