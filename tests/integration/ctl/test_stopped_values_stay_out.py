@@ -1,4 +1,4 @@
-"""Without `--retry`, neither a revert, nor `--sync-only`, nor leaving its group gives a host a stopped value."""
+"""A host gets a stopped value only with `--retry`: not by a revert, by `--sync-only`, or without its group."""
 
 import re
 import signal
