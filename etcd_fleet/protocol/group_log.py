@@ -37,6 +37,8 @@ class Write(Change):
     """The revision of each key's put; 0 for a deletion. Beside ``keys`` it can have a trigger."""
     before: Revisions = field(default_factory=dict, hash=False)
     """The same for the values that it has replaced. It lacks the keys that it has created."""
+    restores: Revisions = field(default_factory=dict, hash=False, kw_only=True)
+    """The keys that it gives their last good values again, each with the revision of that value."""
     urgent: tuple[str, ...] = ()
     """The urgent ones among its keys. They wait for the transaction, until they are written again."""
     leased: tuple[str, ...] = ()
@@ -136,9 +138,9 @@ class GroupLog(SparseRecord):
 
     @cached_property
     def transient(self) -> set[str]:
-        """The keys that pending writes have created and deleted again, so that nothing has changed."""
-        last = {key: at for write in self.pending for key, at in write.values.items()}
-        return {key for key, at in self.left_out_of(()).items() if not at and not last[key]}
+        """The keys that pending writes have changed and then changed back to their last good state."""
+        last = {key: it.restores.get(key, at) for it in self.pending for key, at in it.values.items()}
+        return {key for key, at in self.left_out_of(()).items() if at == last[key]}
 
     def keys(self, patterns: Patterns = ()) -> Keys:
         """Return the keys of the pending writes as a ``Keys`` object, for the rules in ``bundles.py``.

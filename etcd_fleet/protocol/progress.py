@@ -82,7 +82,7 @@ class Progress:
     dead: tuple[str, ...] = ()
     """The exposed hosts that are not alive."""
     testers: tuple[str, ...] = field(default=(), kw_only=True)
-    """After an undo: the hosts that had run its newest writes. They are the first to try those again."""
+    """The hosts that have gone back from its newest writes. They are the first to try those again."""
     extra_canary: str = field(default="", kw_only=True)
     """The member that was last given a place beyond the stage's size, for a change that no host had run."""
     rushed_by: str = field(default="", kw_only=True)

@@ -416,7 +416,7 @@ class RolloutRequest:
     is_forced: bool = field(default=False, kw_only=True)
     """For an undo: hosts go back although the old values fail their probes."""
     revision: int = field(default=0, kw_only=True)
-    """For an undo: the sender has seen the writes up to this revision, and no later one is undone. 0: all."""
+    """For an undo: the newest write that the sender saw in a rollout. No later one is undone. 0: all."""
 
     @property
     def is_by_person(self) -> bool:

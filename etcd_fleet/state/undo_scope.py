@@ -67,7 +67,8 @@ def undo_targets(group: Group, chosen: Sequence[Progress]) -> UndoTargets:
 def undo_request(group: Group, resource: str, to: int, *, by: str, is_whole: bool) -> RolloutRequest:
     """Return the request that takes a resource back to the state after rollout ``to``."""
     rollout = group.resources[resource].progress.number
-    seen = max(state.log.revision for state in group.resources.values())  # Resources can share a write.
+    latest = [state.progress for state in group.resources.values()]  # Resources can share a write.
+    seen = max(max([each.revision, *(change.revision for change in each.changes)]) for each in latest)
     return RolloutRequest(rollout, by=by, to=to, is_whole=is_whole, revision=seen)
 
 

@@ -192,7 +192,9 @@ class ApplyingHost(Host):
         world = self.world
         if self.disk is None:
             self.disk = MemoryFiles()
-            self.plugins = PluginSet(self.config.plugins, [("services", Services(self))])
+            self.plugins = PluginSet(
+                self.config.plugins, [("services", Services(self))], self.config.resources
+            )
             self.disks = {name: FileOnDisk(self, name) for name in self.disks}
         else:
             self._kill_passes()

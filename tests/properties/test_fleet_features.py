@@ -325,6 +325,48 @@ def test_a_rollback_after_a_restart_counts_although_a_newer_write_has_come():
     assert len(world.loads[bad]) == 1
 
 
+def test_a_rollback_after_a_restart_does_not_count_against_the_correction():
+    world = FEATURES["plain"](0, has_parts=False, hosts=2)
+    world.failure_delays = (0.6,)
+    bad = world.write(b="bad")["b"]
+    world.time_until(lambda: bad in world.values("b"), 30)
+    correction = world.write(b="good")
+    world.run(2)
+    for host in world.hosts:
+        host.start()
+    world.expect(correction, "the correction is stopped")
+
+
+def test_a_failover_during_a_failing_check_gives_a_bad_value_no_second_attempt():
+    world = FEATURES["plain"](0, has_parts=False, hosts=2, on_failure="halt", max_failures=1)
+    world.fail_over()
+    world.failure_delays, loaded, first = (0,), world.loaded, world.keys["/app/leader"]
+
+    def fail_over_at_the_first_load(host, resource, files):
+        if files["b"].startswith("bad") and files["leader"] == first:
+            world.client.put("/app/leader", world.unique("leader"), world.lease)
+            host._read_keys()
+        loaded(host, resource, files)
+
+    world.loaded = fail_over_at_the_first_load
+    bad = world.write(b="bad")["b"]
+    world.settle()
+    assert len(world.loads[bad]) == 1 and set(world.values("leader")) == {world.keys["/app/leader"]}
+
+
+def test_an_undo_of_a_completed_rollout_stops_no_write_that_has_no_rollout_yet():
+    world = FEATURES["plain"](0, has_parts=False, hosts=2)
+    world.write(a="good")
+    world.settle()
+    group = read_group(world.client, PATHS)
+    newer = world.write(b="good")
+    world.run(2)
+    group.resources["app"].log = read_group(world.client, PATHS).resources["app"].log
+    world.has_undone = True
+    request_undo(world.client, group, plan_undo(group, None, None), by="ann")
+    world.expect(newer, "the newer write is stopped")
+
+
 def test_an_undo_stops_no_write_that_came_after_its_listing():
     world = FEATURES["plain"](0, has_parts=False, hosts=2)
     listed = world.write(b="good")["b"]

@@ -139,7 +139,7 @@ def roll_back(work: Work, failure: Failure) -> PassOutcome:
         and reloading is not None
         and reloading.was_interrupted(states),
         ignored_reload=isinstance(error, NoEffectError),
-        may_have_other_cause=have_others_failed or bool(work.memory.interrupted_checks),
+        may_have_other_cause=have_others_failed,
         was_first_start=baseline.has_started_since,
         is_final=attempt > 1 or (failure.is_late and not is_retry_useful),
     )

@@ -245,7 +245,7 @@ class Coordinator:
             else:
                 return replace(state.log, error=_TOO_LARGE), state.bases
             log, bases = fitted
-            reading.retries = read_retries(self._client, revision) if log.holds else {}
+            reading.retries = read_retries(self._client, revision)  # This decision may stop their writes.
         except PermissionDenied as error:
             return replace(state.log, error=self._missing_permission(readers, error)), state.bases
         reading.causes = causes

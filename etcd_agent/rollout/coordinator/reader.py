@@ -226,10 +226,23 @@ class KeyReader:
             write,
             values={key: after[key].mod_revision if key in after else 0 for key in changed},
             before={key: earlier[key] for key in changed if key in earlier},
+            restores=self._restored({key: new[key] for key in new.keys() - same}),
             urgent=tuple(sorted(set(changed).difference(staged))),
             leased=tuple(leased),
         )
         self.log = writes.with_write(self.log, write)
+
+    def _restored(self, new: Entries) -> dict[str, int]:
+        """Return the keys with pending writes that ``new`` gives their last good values, each with the
+        revision of that value.
+        """
+        good = {key: at for key, at in self.log.left_out_of(()).items() if at and key in new}
+        old = self._values.find(good, self._roots, at=self.log.revisions_before(good))
+        return {
+            key: good[key]
+            for key, each in old.items()
+            if each.value == new[key].value and not new[key].leased
+        }
 
     def _unchanged(self, new: Entries, known: Revisions) -> set[str]:
         """Return the keys in ``new`` that were only put again with the value they had at their revision in

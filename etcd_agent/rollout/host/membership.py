@@ -176,16 +176,13 @@ class Membership:
         grant = records.current_grant
         if grant is None or not grant.has_slot:
             return _notice_of(grant)
-        exposure = None
+        # After a restart, a host first finishes the bake time of the bundle that it had then.
+        resumed = records.exposure if runner.is_replaced_change else None
+        exposure, bundle = None, resumed.bundle if resumed else records.status.bundle
         if runner.kind is ApplyKind.CHANGE:
             has_baked = records.exposure is not None and records.exposure.has_baked
             exposure = Exposure(
-                records.host,
-                grant.ticket,
-                grant.rollout,
-                records.status.bundle,
-                is_baking=True,
-                has_baked=has_baked,
+                records.host, grant.ticket, grant.rollout, bundle, is_baking=True, has_baked=has_baked
             )
         tracked.stop_claim_timer()
         try:
@@ -200,8 +197,8 @@ class Membership:
             return WaitNotice(WaitReason.SLOT, "slot: another host was faster")
         records.exposure = exposure or records.exposure
         tracked.publisher.mark_exposure_written()
-        records.begin_attempt(grant, runner.kind, revision)
-        if runner.kind is ApplyKind.CHANGE:
+        records.begin_attempt(grant, runner.kind, bundle, revision)
+        if runner.kind is ApplyKind.CHANGE and not resumed:
             tracked.versions.saved.retried = tracked.versions.latest_retry
         runner.save_target()
         return None

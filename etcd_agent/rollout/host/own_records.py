@@ -165,11 +165,11 @@ class OwnRecords:
 
     # --- attempts ---
 
-    def begin_attempt(self, grant: Grant, kind: ApplyKind, revision: int) -> None:
+    def begin_attempt(self, grant: Grant, kind: ApplyKind, bundle: int, revision: int) -> None:
         """Note that a step has taken the slot with this grant."""
         if self._wanted is not None and self.has_crashed_with(self._wanted):
             grant = replace(grant, reload_bake_s=None)  # That time has been too short for these writes.
-        self.attempt = GrantInUse(grant, kind, self.status.bundle, revision, bake_left_s=grant.bake_s)
+        self.attempt = GrantInUse(grant, kind, bundle, revision, bake_left_s=grant.bake_s)
         self.on_failure = grant.on_failure or self.on_failure
         if kind is ApplyKind.CHANGE:
             self._has_retried_write = False

@@ -50,6 +50,11 @@ class StepRunner:
         """Whether no return to the last good state has failed lately."""
         return self._clock() >= self.retry_restore_at
 
+    @property
+    def is_replaced_change(self) -> bool:
+        """Whether the running step finishes a change that newer writes have replaced meanwhile."""
+        return self.kind is ApplyKind.CHANGE and self._version not in (None, self._versions.wanted)
+
     def apply(
         self, kind: ApplyKind, version: HostVersion, *, force: bool = False, only_bakes: bool = False
     ) -> PassResult:

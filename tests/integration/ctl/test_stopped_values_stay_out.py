@@ -1,4 +1,4 @@
-"""A host gets a stopped value only with `--retry`: not by a revert, by `--sync-only`, or without its group."""
+"""A stopped value stays out despite a revert, `--sync-only`, or a host that leaves its group."""
 
 import re
 import signal

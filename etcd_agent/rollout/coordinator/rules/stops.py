@@ -37,8 +37,10 @@ def stop(
     replaced = {key for key, revision in last.items() if revision not in revisions}
     stopped = [part for part in log.holds if part.is_stopped]
     suspected = bundles.suspects(writes, keys, failing, frozenset()) - replaced - keys_of(stopped)
-    suspected = (suspected - log.transient) or suspected
-    common = replace(common, rollout=decision.progress.number, revision=decision.group.revision)
+    if not (common.host and suspected <= log.transient):  # A rollback must stop something, or it is repeated.
+        suspected -= log.transient
+    revision = common.revision or decision.group.revision
+    common = replace(common, rollout=decision.progress.number, revision=revision)
     parts = [
         replace(part, changes=tuple(map(as_change, part.changes)), revision=common.revision, patterns=())
         for part in bundles.stops_of(log.log, keys, suspected, common)
@@ -63,6 +65,7 @@ def stop_failed(decision: Decision, failures: Sequence[HostFailure]) -> None:
     for failure in narrowest if decision.log.stable else ():
         common = HeldPart(cause=failure.error, host=failure.host, is_among_others=True)
         stop(decision, list(filter(failure.names, decision.log.pending)), common, failure.parts)
+        decision.progress = replace(decision.progress, testers=(failure.host,))
     progress = decision.progress
     is_stopped = any(part.has_verdict and part.rollout == progress.number for part in decision.log.holds)
     may_undo = decision.stored.undo is None and not decision.is_halted_by_operator and progress.is_open
@@ -103,7 +106,11 @@ def record(decision: Decision) -> None:
         cause = f"{first.host}: {first.error}" if first else progress.reason
         decision.progress = replace(progress, cause=progress.cause or cause)
     elif progress.reason_code in _REFUSED:
-        decision.change_log(holds=(*others, *without_keys(_refused(decision), keys_of(others))))
+        refused = without_keys(_refused(decision), keys_of(others))
+        # A write that has come during the test ends the wait of its part, as one that comes after it does.
+        newer = [key for it in replace(log, holds=others).free if not it.bundle for key in it.keys]
+        waiting = bundles.holds_after(refused, without_keys(refused, newer), newer, log.patterns)
+        decision.change_log(holds=(*others, *waiting))
     elif progress.reason_code == Reason.GROUP_HALTED and not decision.is_halted_by_operator:
         decision.change_log(holds=(*others, *_in_way_of_repair(decision)))
     elif progress.is_running and decision.observed.have_all_looked:

@@ -87,7 +87,8 @@ def _stop_undone(
     progress, cause = decision.progress, f"undone by {request.by}"
     if request.is_by_person:
         shown = [each for each in decision.stored.rollouts() if to < each.number <= request.rollout]
-        seen = {change.revision for each in shown for change in each.changes}
+        last = request.revision or math.inf
+        seen = {change.revision for each in shown for change in each.changes if change.revision <= last}
         if not all(each.has_all_keys for each in shown):
             seen.update(write.revision for write in own)
         latest = decision.stored.progress  # If an undo is in force already, no write is carried any longer.
@@ -101,7 +102,8 @@ def _stop_undone(
         keys = {key for write in listed for key in write.keys}
         silent = (each for each in decision.log.pending if each.undone and not each.rollout)
         listed += [write for write in silent if keys.issuperset(write.keys) and write not in listed]
-        stops.stop(decision, listed, HeldPart(cause=progress.cause or cause))
+        # The stop dates from the request, so that a retry counts which has come before this decision.
+        stops.stop(decision, listed, HeldPart(cause=progress.cause or cause, revision=progress.undo_revision))
         return
     if any(write.retried > progress.undo_revision for write in decision.log.pending):
         return  # A person has asked for another try before the undo could begin.
