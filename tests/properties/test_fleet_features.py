@@ -312,11 +312,14 @@ def test_a_repair_of_the_files_loses_no_retry():
     assert len(world.loads[value]) == 2
 
 
-def test_a_rollback_after_a_restart_counts_although_a_newer_write_has_come():
+@pytest.mark.parametrize("is_put_again", [False, True])
+def test_a_rollback_after_a_restart_counts_although_a_newer_write_has_come(is_put_again):
     world = FEATURES["plain"](0, has_parts=False, hosts=2)
     world.failure_delays = (0.6,)
     bad = world.write(b="bad")["b"]
     world.time_until(lambda: bad in world.values("b"), 30)
+    if is_put_again:
+        world.client.put("/app/b", bad)
     newer = world.write(a="good")
     world.run(2)
     for host in world.hosts:

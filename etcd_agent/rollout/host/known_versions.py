@@ -319,7 +319,8 @@ class KnownVersions:
             write
             for write in self.log.writes
             if any(
-                revisions.get(key, 0) == write.values[key]
+                # A later put of the same value gives the write that put's revision.
+                min(write.revision, write.values[key]) <= revisions.get(key, 0) <= write.values[key]
                 for key in changed.intersection(write.keys) - {*write.urgent}
             )
         ]
