@@ -46,8 +46,7 @@ class _Iteration:
         return monotonic() < self.answers_until_s
 
     def answers(self, key: str) -> bool:
-        """Whether a lookup of `key` should get its value from this loop's version, rather than from the
-        newest one.
+        """Whether a lookup of `key` should use the content that this loop iterates over, not the newest.
 
         If so, the key is noted as read.
         """
@@ -144,9 +143,10 @@ class VersionedMapping(Mapping[str, str]):
         iteration.answers_until_s = monotonic() + _LONGEST_START_S
 
     def _still_rereads(self, ended: _Iteration) -> bool:
-        """Whether a finished loop must be remembered when a new loop over this mapping begins.
+        """Whether the finished loop `ended` must be remembered when a new loop over this mapping begins.
 
-        It must if it was over another mapping, and lookups of the keys that it yielded may still follow.
+        That is so if `ended` went over another mapping, and the caller may still look up the keys that it
+        yielded.
         """
         return bool(ended.unread) and ended.is_current and ended.mapping is not self
 

@@ -223,8 +223,9 @@ def _send(
 def _check_permissions(client: Client, changes: Sequence[KeyChange]) -> None:
     """Raise PermissionDenied unless the user may write the keys of all changes. It changes nothing.
 
-    etcd before 3.4.42, 3.5.28 and 3.6.9 checks no permissions in nested transactions. It does check the
-    branch of a plain one that is not taken, and a transaction without comparisons never fails.
+    This is needed because etcd before 3.4.42, 3.5.28 and 3.6.9 checks no permissions in nested transactions.
+    The test puts deletions of the keys into the failure branch of a transaction that cannot fail: etcd checks
+    that branch, but never runs it.
     """
     for start in range(0, len(changes), _RANGES):
         _send(client, (), (), [ops.delete(each.key) for each in changes[start : start + _RANGES]])

@@ -20,7 +20,10 @@ def write_frame(stream: IO[bytes], body: bytes, **fields: object) -> None:
 
 
 def read_frame(stream: IO[bytes]) -> tuple[dict[str, Any], bytes]:
-    """Return the fields and the body of the next frame. Raises EOFError if the other side has ended."""
+    """Read one message that ``write_frame`` has written, and return its JSON fields and its body.
+
+    Raises EOFError if the stream ends before the message is complete.
+    """
     line = stream.readline()
     if not line.endswith(b"\n"):
         raise EOFError

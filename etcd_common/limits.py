@@ -27,7 +27,7 @@ TOO_DEEP = f"nested too deeply: expected at most {MAX_DEPTH} levels"
 
 
 def read_stream(stream: BinaryIO) -> bytes:
-    """Read a stream to its end. Raises OSError as soon as it exceeds the limit."""
+    """Read a stream to its end. Raises OSError as soon as it has more than MAX_INPUT_BYTES."""
     content = stream.read(MAX_INPUT_BYTES + 1)
     if len(content) > MAX_INPUT_BYTES:
         raise OSError(errno.EFBIG, TOO_LARGE)

@@ -58,5 +58,5 @@ def override_options(*overrides: Override) -> Callable[[F], F]:
 
 
 def take_overrides(options: dict[str, Any]) -> frozenset[Override]:
-    """Remove the overrides from a command's options, and return those that were given."""
+    """Remove the flags that override safety checks from a command's parsed options, and return those set."""
     return frozenset(each for each in Override if options.pop(each.parameter, False))

@@ -14,7 +14,7 @@ _OTHER_LINE = re.compile(rb"(?m)^(?!#|[^\S\n]*+$|[^:\s][^:\n]*+:\S)")
 
 
 def hash_spans(content: bytes) -> list[tuple[int, int]]:
-    """Return the start and the end of the hash in each line that has a login, even behind a #."""
+    """Return the start and end offset of the hash in each ``user:hash`` line, even in a comment."""
     login = _LOGIN_WITH_SPACES if _is_password_file(content) else _LOGIN
     return [found.span(1) for found in login.finditer(content)]
 
@@ -24,9 +24,9 @@ def _is_password_file(content: bytes) -> bool:
 
 
 def count_removed_users(old: bytes, new: bytes) -> tuple[int, int]:
-    """Return how many users of the file ``old`` are not in ``new``, and how many it has.
+    """Return how many users of the password file ``old`` are missing in ``new``, and how many ``old`` has.
 
-    Both are 0 if ``old`` is no password file.
+    Both are 0 if ``old`` is not a password file.
     """
     if not _is_password_file(old):
         return 0, 0
@@ -35,5 +35,5 @@ def count_removed_users(old: bytes, new: bytes) -> tuple[int, int]:
 
 
 def describe_removed_users(removed: int, total: int) -> str:
-    """Return words such as "2 of its 5 users". They name nobody, because the file may be masked."""
+    """Return a phrase such as "2 of its 5 users" for a message. It has no names, which may be secret."""
     return f"{removed} of its {total} users" if total > 1 else "its only user"

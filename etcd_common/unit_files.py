@@ -62,10 +62,10 @@ def values_of(settings: Iterable[Setting], wanted: str) -> list[str]:
 
 
 def redirections(folder: str) -> tuple[str, ...]:
-    """Return the settings that connect a unit to the files input and output of a folder below /run.
+    """Return the unit settings that redirect standard input and output to `folder`/input and `folder`/output.
 
-    systemd opens these itself. SELinux would not let it take over a service's pipes, sockets or temporary
-    files, which is what `systemd-run --pipe` asks of it.
+    `folder` must be below /run. Files are used because SELinux would not let systemd take over a service's
+    pipes, sockets or temporary files, as `systemd-run --pipe` requires.
     """
     return f"StandardInput=file:{folder}/input", f"StandardOutput=file:{folder}/output"
 

@@ -33,7 +33,10 @@ def is_permitted(client: Client, config: AgentConfig) -> bool:
 
 
 def may_register(client: Client, key: str) -> bool:
-    """Whether the login may register a service under this key. Raises EtcdError."""
+    """Whether the client's user may read and write ``key``, as it must to register a service there.
+
+    Raises EtcdError.
+    """
     return _may(client, Permission("readwrite", Span(key.encode())))
 
 

@@ -150,11 +150,17 @@ class ResourceApplier:
         self._planner.accept(cluster_id)
 
     def declare(self, secrets: Secrets) -> None:
-        """Close the files with these declared secrets, which the caller has read from the store."""
+        """Set the declarations of which keys are secret, instead of reading them from the store.
+
+        Files that contain such a secret get permissions that keep other users out.
+        """
         self._planner.secret_files.read_declared = lambda: secrets
 
     def honour(self, permits: Permits) -> None:
-        """Let the deletions with these permits pass the guard against a loss of keys."""
+        """Set the source of the permits, by which writers confirm that a deletion of many keys is intended.
+
+        Confirmed deletions do not count when the agent refuses a change that removes most of the keys.
+        """
         self._planner.permitted = permits.covered
 
     def request_retry(self, resource: Resource) -> None:
@@ -181,7 +187,7 @@ class ResourceApplier:
         return self._context.memory(resource).is_service_failing
 
     def is_service_lost(self, resource: Resource) -> bool:
-        """Whether the latest pass has left a service down or crashing that ran before the change."""
+        """Whether a service that ran before the resource's latest change is now down or keeps crashing."""
         return self._context.memory(resource).is_service_lost
 
     def held_keys(self, resource: Resource) -> set[str]:
@@ -189,7 +195,10 @@ class ResourceApplier:
         return keys_of(self._context.memory(resource).held_parts)
 
     def overwritten_edits(self, resource: Resource) -> Collection[str]:
-        """Return the warnings that name the saved copies of edits by hand. From any thread."""
+        """Return a warning for each file whose manual edit the agent has overwritten. Thread-safe.
+
+        Each warning has the command that restores the edit.
+        """
         return self._context.memory(resource).overwritten_edits.values()
 
     def notice(self, resource: Resource, read: Callable[[], Snapshot | None]) -> None:
@@ -230,7 +239,7 @@ class ResourceApplier:
             return files
 
     def key_use(self, resource: Resource) -> KeyUse:
-        """What the resource's latest rendering has left unread."""
+        """Return how many keys the resource's latest rendering had, and which of them no template read."""
         return self._planner.key_use(resource)
 
     def plan(
@@ -488,7 +497,10 @@ class ResourceApplier:
         return result
 
     def _retries(self, host: HostLog, snapshot: Snapshot) -> Mapping[str, int]:
-        """Read the requests for a retry, if a write is stopped. Raises StoreError."""
+        """Read from the store the requests to retry this resource's stopped writes. Raises StoreError.
+
+        Returns the revision of each request by key. The store is not asked if no write is stopped.
+        """
         if is_of_v2(snapshot) or not any(part.is_stopped for part in host.log.holds):
             return {}
         try:
@@ -515,7 +527,10 @@ class ResourceApplier:
         return self._group_stops[resource.name]
 
     def _host_log(self, version: HostVersion) -> HostLog:
-        """Return this host's own log against a version."""
+        """Return the object that tracks which writes this host has not yet applied, and which are held.
+
+        ``version`` has the newest keys and templates, with which those of the files on disk are compared.
+        """
         resource = version.resource
         manifest = partial(self.manifest, resource)
         disk = Disk(self._held_file(resource), self._context.versions(resource), manifest)

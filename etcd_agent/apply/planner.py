@@ -111,7 +111,7 @@ class Planner:
         return self._files_and_values(resource, snapshot)[0]
 
     def key_use(self, resource: Resource) -> KeyUse:
-        """Return what the resource's latest rendering has left unread."""
+        """Return how many keys the resource's latest rendering had, and which of them no template read."""
         latest = self._cache.latest(resource)
         return key_use(resource, *latest) if latest else KeyUse()
 
@@ -189,7 +189,10 @@ class Planner:
     def _render_plan(
         self, resource: Resource, override: Override, accepts_store: bool, snapshot: Snapshot
     ) -> Plan:
-        """Plan the files that this release makes of the keys."""
+        """Render the resource from ``snapshot``, and return the plan of file changes with its warnings.
+
+        It always uses the rules of this release of the agent, whichever release wrote the files on disk.
+        """
         state = self._context.state(resource)
         if override is Override.ALL:
             self._cache.forget(resource)

@@ -84,7 +84,10 @@ def commands(
 
 
 def _grants(program: str, role: str, wanted: Iterable[Need]) -> Iterator[str]:
-    """The lines that give a role these permissions, each after its reason."""
+    """Yield the shell commands that grant ``role`` the ``wanted`` permissions, each after a comment on why.
+
+    ``program`` is the command line client that they call.
+    """
     for need in wanted:
         yield printable(f"# {need.reason}")
         yield shlex.join([program, "role", "grant-permission", role, *arguments(need.permission)])

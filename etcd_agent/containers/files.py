@@ -47,7 +47,10 @@ class HostFiles:
             os.close(descriptor)
 
     def signature(self, path: str) -> Signature | None:
-        """Return what stays the same while the file does; None if that cannot be promised."""
+        """Return a fingerprint of the file's metadata, which changes whenever the file does.
+
+        Returns None if the file is missing, is not a regular file, or has changed too recently to be sure.
+        """
         now_ns = time.time_ns()
         try:
             return signature_of(os.stat(path), now_ns)

@@ -37,7 +37,7 @@ class HostNetwork:
     """The network of a service on the host. The methods raise OSError."""
 
     def run(self, words: Sequence[str], timeout_s: float, **options: Any) -> commands.Result:
-        """Run a program of the host in this network, as ``commands.run`` does."""
+        """Run the command ``words`` in the host's own network. ``options`` are those of ``commands.run``."""
         return commands.run(tuple(words), timeout_s=timeout_s, **options)
 
     def path(self, path: str) -> str:

@@ -30,8 +30,9 @@ class reachable:
 
 
 def order(state_dir: str, path: str, arguments: Mapping[str, str], limit_s: float) -> dict[str, Any]:
-    """Send an order to the running agent and return its answer. Raises FilesError if the agent
-    cannot be reached.
+    """Send a POST request to the running agent's control socket, and return the decoded answer.
+
+    ``path`` and ``arguments`` are the URL's path and query. Raises FilesError if the agent cannot be reached.
     """
     return _request(state_dir, "POST", f"{path}?{urlencode(arguments)}", limit_s)
 

@@ -587,7 +587,11 @@ def _signatures(place: paths.Place, above: str, files: Iterable[str]) -> Iterato
 
 
 def signature_of(status: os.stat_result, now_ns: int, folder: str = "") -> Signature | None:
-    """Return the signature of a file whose status was taken after ``now_ns``, as in ``signatures``."""
+    """Return a fingerprint of a file's ``status``, which changes whenever the file does.
+
+    ``now_ns`` is a time just before the ``stat`` call. Returns None if the file is not a regular one, or has
+    changed so recently that another change could get the same ctime. ``folder`` becomes part of the result.
+    """
     ctime_ns = status.st_ctime_ns
     is_settled = now_ns - ctime_ns > (_TICK_NS if ctime_ns % _SECOND_NS else _COARSE_TICK_NS)
     if not is_settled or not stat.S_ISREG(status.st_mode):

@@ -44,7 +44,7 @@ class Generation:
     written: Mapping[str, bytes] = field(default_factory=dict)
 
     def has_files_of(self, content: Content) -> bool:
-        """Whether the saved files are those that the agent has written for `content`, without any edit."""
+        """Whether this backup has exactly the files that ``content`` describes, without any manual edit."""
         saved = {dest: sha256(state.content).hexdigest() for dest, state in self.states.items() if state}
         written = {dest: record.sha256 for dest, record in content.files.items()}
         return self.content.hash == content.hash and saved == written
@@ -92,7 +92,7 @@ class Generations:
             raise FilesError(f"{path}: this saved generation is damaged: {error}") from error
 
     def has_hash(self, files_hash: str) -> bool:
-        """Whether an undamaged generation has the content with this hash."""
+        """Whether the resource has an undamaged backup of the set of files with this hash."""
         for number in self.numbers():
             with suppress(FilesError):
                 saved = self._files.read(f"{self._directory}/{number}{_SUFFIX}", only_first_line=True)

@@ -195,8 +195,9 @@ class AgentSpecs:
     ) -> Sites | None:
         """Describe a web server, so that a change of whole files can be rehearsed. *Provider.*
 
-        It is for the plugins nginx and haproxy, and its answer may still change. ``files`` and ``removed``
-        are as for ``agent_access``. It is called once for the old files, and once for the new files.
+        This hook is meant for the plugins nginx and haproxy, and its result type is not stable yet. ``files``
+        has contents by destination, and ``removed`` the destinations that would be gone; all other files
+        count as they are on disk. It is called once for the old files, and once for the new files.
         """
 
     @hookspec

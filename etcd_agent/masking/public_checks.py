@@ -31,9 +31,10 @@ _ANY_LINE = re.compile(r"\bline:? ([0-9]{1,7})\b", re.IGNORECASE)
 
 
 def summary(output: str, contents: Mapping[str, bytes], *, checked: str = "", kind: str = "") -> str:
-    """Return a check's refusal for any reader. ``contents`` has the staged files by destination.
+    """Summarize a failed check as file, line and kind of error. The ``output`` itself may have secrets.
 
-    ``checked`` is the destination if the check has looked at only one. The caller may know the ``kind``.
+    ``contents`` has the new files by destination. ``checked`` is the destination if only one file was
+    checked. Without ``kind``, the kind of error is looked for in the output.
     """
     unquoted = _QUOTED.sub("", output).lower()
     kind = kind or next((each for each in _KINDS if all(it in unquoted for it in each.split("..."))), "")
@@ -42,7 +43,11 @@ def summary(output: str, contents: Mapping[str, bytes], *, checked: str = "", ki
 
 
 def _place(output: str, contents: Mapping[str, bytes], checked: str) -> str:
-    """Return FILE:LINE or FILE, or "". A number that the output may have copied from a file is left out."""
+    """Return where a check's ``output`` reports an error, as "FILE:LINE" or "FILE"; "" if that is unknown.
+
+    FILE is a path in ``contents``, or ``checked`` if the check has looked at only that file. LINE is left out
+    if the output may have copied the number from a file, where it could be a secret.
+    """
     named = sorted(
         (dest for dest in contents if dest in output), key=lambda dest: (output.find(dest), -len(dest))
     )
@@ -56,7 +61,11 @@ def _place(output: str, contents: Mapping[str, bytes], checked: str) -> str:
 
 
 def _line(pattern: re.Pattern[str], output: str, dest: str, contents: Mapping[str, bytes]) -> int:
-    """Return the number that the pattern finds in the output, if it is that of a line of the file; or 0."""
+    """Return the line number that ``pattern`` finds in a check's ``output``; 0 if there is no credible one.
+
+    The file ``dest`` must have that many lines. The pattern must match in none of the files, ``contents``,
+    because the output could then be quoting a secret.
+    """
     found = pattern.search(output)
     if found is None or int(found[1]) > contents[dest].count(b"\n") + 1:
         return 0

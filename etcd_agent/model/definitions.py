@@ -71,7 +71,10 @@ def template_name(resource: Resource) -> str:
 
 
 def common_template_name(resource: Resource) -> str:
-    """Return the name that the definition has on all hosts, whatever their labels make of its layers."""
+    """Return a hash-based name for the resource's templates and settings that is the same on all hosts.
+
+    It ignores the setting ``layers``, whose key prefixes can depend on each host's labels.
+    """
     return template_name(replace(resource, layers=()))
 
 

@@ -23,12 +23,12 @@ class Refusal(Message):
 
 
 def refuse_change(line: str, *, is_public: bool = False) -> None:
-    """Refuse the keys from a function in a template or from ``agent_adapt``, and go on rendering.
+    """Refuse the change that is being rendered, with the message ``line``, but let the rendering finish.
 
-    An ordinary change then fails with this line. A failover, a rollback, an undo and ``apply --force`` get
-    the rendered files, with the line as a warning. Use it for a rule that existing keys may break.
+    Call it from a template function or from ``agent_adapt``, for a rule that existing keys may break. An
+    ordinary change then fails. A failover, a rollback, an undo and ``apply --force`` go on with a warning.
 
-    With ``is_public``, the line has no part of any value, and so is shown even if the resource is sensitive.
+    Set ``is_public`` if the message has no part of any value. It is then shown even for a sensitive resource.
     """
     warn(Refusal(line, line if is_public else ""))
 

@@ -117,8 +117,10 @@ class Refusals:
 
     @property
     def next_error(self) -> AgentError | None:
-        """The error to report for all waiting writes: of the probe that is repeated soonest, or else the
-        first one.
+        """Return the one error to report for the waiting writes; None if they have none.
+
+        That is the error of the probe with the shortest pause before its next attempt, or else the first
+        error.
         """
         waiting = keys_of(part for part in self._host.log.holds if not part.is_stopped)
         errors = [error for key, error in self._errors.items() if key in waiting]

@@ -25,7 +25,11 @@ class Report:
 
 
 def requests_of(change: Change, changed: Collection[str], samples: Collection[Request] = ()) -> list[Request]:
-    """Return what to ask: declared URLs, then new ones and those of the ``changed`` files, then the rest."""
+    """Return the HTTP requests that compare a web server before and after a change, by priority.
+
+    First come the URLs whose answers the author has declared. Then come new requests, ``samples``, and those
+    that stem from the ``changed`` configuration files, and then the rest.
+    """
     known = set(change.old.bypasses())
     bypasses = (each for each in change.new.bypasses() if each not in known)
     listeners = listeners_by_name([*change.new.requests, *change.old.requests])
@@ -39,15 +43,19 @@ def requests_of(change: Change, changed: Collection[str], samples: Collection[Re
 
 
 def _promises(change: Change) -> list[Expectation]:
-    """Return the lines whose URLs must give their answers. A pattern or a sample file only permits a loss."""
+    """Return those of the change's expected answers that a rehearsal must verify: the ones for concrete URLs.
+
+    A line for a URL pattern or for a dummy file (``SAMPLE``) only allows an answer to become worse.
+    """
     return [each for each in change.expected if not each.is_pattern and SAMPLE not in each.url]
 
 
 def _moved_samples(change: Change) -> dict[Request, tuple[str, str]]:
-    """Return the requests for sample files that the change leads to another file, with the old and the new.
+    """Find the locations whose files the change serves from another directory.
 
-    A directory without an index gives no other sign that its files are served. A new location for a
-    directory is left out if a backend had its requests, because that directory may be created later.
+    Returns the request for a dummy file (``SAMPLE``) in each, with the old and the new file that it leads to.
+    A new location for a directory is left out if a backend had its requests, because that directory may be
+    created later.
     """
     found = {}
     for request in dict.fromkeys([*change.old.samples(), *change.new.samples()]):
@@ -68,11 +76,14 @@ def rehearse(
     public: bytes,
     other_advice: str = "",
 ) -> Report:
-    """Compare the answers. Raises NoRehearsalError.
+    """Run private web servers with the ``old`` and the ``new`` files, and report how their answers differ.
 
-    ``url_of`` gives a request's URL for the report. A name or a path that the server has sent may be a
-    secret, so the report quotes it only if the ``public`` text has it too.
-    ``other_advice`` replaces the advice to declare a loss.
+    The report has a refusal if an answer gets worse without being declared, or differs from a declared one.
+    ``other_advice`` then replaces the advice to declare the worse answer. Raises NoRehearsalError.
+
+    ``start_s`` is the time that a server has to start. ``url_of`` gives a request's URL for the report. A
+    host name or URL path that the server has sent may be a secret, so the report quotes it only if the
+    ``public`` text has it too.
     """
     old_program, new_program = change.old.program, change.new.program
     if old_program is None or new_program is None:
@@ -119,7 +130,12 @@ def _compared(
     url_of: Callable[[Request], str],
     public: bytes,
 ) -> tuple[dict[str, str], list[str]]:
-    """Return the text of each loss with the line that would declare it, and the other differences."""
+    """Describe the differences between the old and the new answer to each request, in two collections.
+
+    The first maps the text on each answer that got worse to the line that would declare this as intended. The
+    second lists the other differences. ``moved`` has the requests that now lead to another directory.
+    ``url_of`` and ``public`` are as for ``rehearse``.
+    """
     losses, differences, lost = {}, {}, set()
     for request, (before, after) in answers.items():
         shown = change.real_files.get(request, request)
@@ -141,7 +157,11 @@ def _compared(
 
 
 def _particulars(request: Request, before: Answer, after: Answer, public: bytes) -> tuple[str, str]:
-    """Return notes on the old and the new answer, for a difference that no status shows."""
+    """Return remarks to append to the old and the new status in a report, such as " (to https://a.com/)".
+
+    They show a changed status after a login, redirect target, URL path at the backend, or file. Host names
+    and URL paths are hidden unless the request or the ``public`` text has them.
+    """
 
     def quoted(url: str) -> str:
         scheme, host, path = re.findall(r"(?s)\A(https?://|)([^/]*)(.*)", url)[0]
@@ -163,7 +183,10 @@ def _particulars(request: Request, before: Answer, after: Answer, public: bytes)
 
 
 def _unmet(change: Change, answers: Mapping[Request, tuple[Answer, Answer]]) -> Iterator[str]:
-    """Name each declared URL that gives the declared answer on none of its addresses."""
+    """Yield a message for each URL that does not give its declared answer after the change.
+
+    One of the server's addresses with that answer is enough. ``answers`` has the old and the new answers.
+    """
     for line in _promises(change):
         found = [after for request, (_, after) in answers.items() if request.url == line.url]
         if found and not any(change.meets(line, each) for each in found):
@@ -171,7 +194,10 @@ def _unmet(change: Change, answers: Mapping[Request, tuple[Answer, Answer]]) -> 
 
 
 def _unasked(change: Change, requests: list[Request], url_of: Callable[[Request], str]) -> Iterator[str]:
-    """Name what had no time, has answered neither before nor after the change, or has no known request."""
+    """Yield one line that names what the rehearsal could not test, or nothing if it has tested everything.
+
+    The line has the URLs of ``requests``, and the sites and locations for which no request is known.
+    """
     if names := [*dict.fromkeys(map(url_of, requests)), *change.new.unasked]:
         more = f" and {len(names) - _MOST_NAMED} more" if names[_MOST_NAMED:] else ""
         yield f"could not be asked: {', '.join(names[:_MOST_NAMED])}{more}"

@@ -116,7 +116,7 @@ def limit_children() -> None:
 
 
 def _mount_points() -> list[str]:
-    """Return the mount points below the root that may have a server's files, the upper ones first."""
+    """Return the mount points other than "/" that may hold a web server's files, parents before children."""
     kinds = {}
     for line in os.fsdecode(Path("/proc/self/mounts").read_bytes()).split("\n")[:-1]:
         _, path, kind, *_ = line.split(" ")

@@ -51,12 +51,17 @@ _memories: defaultdict[str, _Memory] = defaultdict(_Memory)
 
 
 def note_change(resource: Resource, intent: Intent) -> None:
-    """Say what the next reload of the resource is about."""
+    """Remember the details of the resource's coming change for the health check in ``problems``."""
     _memories[resource.name].intent = intent
 
 
 def problems(resource: Resource, applied: Applied, sites: Sites) -> list[Problem]:
-    """Before a change, note the answers. After it, return a problem for each site with a loss."""
+    """Check the running web server by comparing its answers before and after a change.
+
+    A call before the change records the answers, and returns an empty list. A call after the change repeats
+    the requests, and returns a problem for each host name with an answer that got worse without being
+    declared.
+    """
     memory = _memories[resource.name]
     intent = memory.intent
     # The files of an interrupted change are still on trial, and must not excuse themselves.
@@ -85,7 +90,10 @@ def problems(resource: Resource, applied: Applied, sites: Sites) -> list[Problem
 
 
 def _ask(sites: Sites, requests: Sequence[Request], timeout_s: float) -> dict[Request, Answer]:
-    """Return the answers; none if the agent cannot enter the server's network."""
+    """Send the requests to the running web server concurrently, and return the answer to each.
+
+    The result is empty if the agent cannot enter the server's network namespace.
+    """
     try:
         surroundings.network().new_socket(socket.AF_INET).close()
     except OSError:

@@ -29,9 +29,14 @@ _Listing = Callable[[str], Collection[str]]
 def at_risk(
     change: Change, moved: Mapping[Request, tuple[str, str]], files: Files
 ) -> tuple[dict[Request, Request], list[Request]]:
-    """Return the requests for a few such files in each location, and the samples for which there was no time.
+    """Find files on this host that a change may stop serving or newly expose, a few for each location.
 
-    ``moved`` has the old and the new file of each sample that leads elsewhere. ``files`` are the new ones.
+    Returns two things. The first maps the request for each file to a request for a dummy file (``SAMPLE``),
+    which reports show instead. The second lists the dummy requests of the locations that there was no time to
+    search.
+
+    ``moved`` has the dummy requests that the change leads to another file, each with its old and new file.
+    ``files`` are the new configuration files.
     """
     listing, deadline_s = cache(_files_below), time.monotonic() + _SEARCH_S
     searches = itertools.chain(_withheld(change, listing, files), _missing(change, moved, listing, files))
@@ -50,7 +55,11 @@ def at_risk(
 
 
 def _nearest(request: Request, samples: Iterable[Request]) -> Request:
-    """Return the sample that is most like the request, so that its declaration permits the least."""
+    """Return the request for a dummy file, among ``samples``, that best stands for ``request`` in a report.
+
+    That is the one with the longest URL path that fits; the first one always counts as fitting. A declaration
+    for so specific a URL excuses the fewest other files.
+    """
 
     def stands_for_it(sample: Request) -> bool:
         start, _, end = sample.path.partition(SAMPLE)
@@ -62,9 +71,11 @@ def _nearest(request: Request, samples: Iterable[Request]) -> Request:
 
 
 def _withheld(change: Change, listing: _Listing, files: Files) -> Iterator[tuple[Request, Iterable[Request]]]:
-    """Yield for each sample the files that the site withheld, as for an application server, and now sends.
+    """Find the files that the site used to hide or pass to an application server, and would now send.
 
-    An application that gets all paths below a prefix may give some to a new location, as for its images.
+    Yields the request for a dummy file in each location, with the requests for such files there. A new
+    location, as for images, may take files from an application that got all URLs below a prefix. ``listing``
+    lists a directory on disk, and ``files`` are the files of the change.
     """
 
     def search(sample: Request, folder: str, least: Match) -> Iterator[Request]:
@@ -86,7 +97,11 @@ def _withheld(change: Change, listing: _Listing, files: Files) -> Iterator[tuple
 def _missing(
     change: Change, moved: Mapping[Request, tuple[str, str]], listing: _Listing, files: Files
 ) -> Iterator[tuple[Request, Iterable[Request]]]:
-    """Yield for each moved sample the files of its old directory that the new one lacks."""
+    """Find the files that would no longer be served, because a location's new directory lacks them.
+
+    Yields each request of ``moved``, which stands for one location, with the requests for such files there.
+    ``listing`` lists a directory on disk, and ``files`` are the files of the change.
+    """
 
     def search(sample: Request, old_folder: str, new_folder: str) -> Iterator[Request]:
         for request, path in _requests(sample, old_folder, listing(old_folder)):
@@ -100,14 +115,17 @@ def _missing(
 
 
 def _requests(sample: Request, folder: str, paths: Iterable[str]) -> Iterator[tuple[Request, str]]:
-    """Yield the request for each file below the directory of a sample, with that file."""
+    """Yield (HTTP request, file path) for each of the files ``paths`` below the directory ``folder``.
+
+    ``sample`` is a request for a file directly in ``folder``, and so shows at which URL that is served.
+    """
     start = sample.path.rpartition("/")[0]
     for path in paths:
         yield sample._replace(path=start + quote(os.fsencode(path.removeprefix(folder)))), path
 
 
 def _files_below(folder: str) -> Collection[str]:
-    """Return the paths of the first files below a directory."""
+    """Return the paths of up to ``_MOST_FILES`` files below a directory; none if its path is relative."""
     if not os.path.isabs(folder):
         return ()
     paths = (os.path.join(top, name) for top, _, names in os.walk(folder) for name in sorted(names))

@@ -174,7 +174,10 @@ class Sites:
 
 
 def listeners_by_name(requests: Collection[Request]) -> dict[str, Listener]:
-    """Return where to send a URL, by ``HOST:PORT``, and by ``:PORT`` for any other host."""
+    """Return a table of the server address to connect to for each ``HOST:PORT`` in the requests.
+
+    It also has an entry ``:PORT`` for each port, which serves for any other host name.
+    """
     found: dict[str, Listener] = {}
     for listener, host, _ in requests:
         found.setdefault(f"{host}:{listener.port}", listener)
@@ -183,7 +186,10 @@ def listeners_by_name(requests: Collection[Request]) -> dict[str, Listener]:
 
 
 def request_for(listeners: Mapping[str, Listener], scheme: str, host: str, port: int, path: str) -> Request:
-    """Return the request for the parts of a URL. ``port`` is 0 for the usual one."""
+    """Build the request for a URL that is given in parts. ``port`` is 0 for the scheme's default.
+
+    The address to connect to comes from ``listeners``, a result of ``listeners_by_name``, or is 127.0.0.1.
+    """
     port = port or (443 if scheme == "https" else 80)
     listener = listeners.get(f"{host}:{port}") or listeners.get(f":{port}") or Listener("127.0.0.1", port)
     return Request(listener._replace(is_tls=scheme == "https"), host, path or "/")

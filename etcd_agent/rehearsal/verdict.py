@@ -128,7 +128,10 @@ class Change:
         return Loss.OF_CERTIFICATE if after.certificate is not None and after.certificate < least else None
 
     def _sends_withheld_file(self, request: Request, before: Answer, after: Answer) -> bool:
-        """Whether the answer is now the file under a path that went to an application, or was hidden."""
+        """Whether the server now sends a file that it used to hide or pass to an application server.
+
+        An example is the source code of a PHP script.
+        """
         if request.path.endswith("/") or not (request in self.real_files or request in self.old.requests):
             return False
         is_file = after.etag not in ("", before.etag) if self.has_real_backends else not after.backend

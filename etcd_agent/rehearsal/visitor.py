@@ -51,7 +51,11 @@ class _Trust:
     session: ssl.SSLSession | None = None
 
     def after_rejecting(self, certificate: bytes) -> _Trust:
-        """Return what to try next. Trusting just that certificate still tests its name and its dates."""
+        """Return laxer TLS settings for another attempt, after the server's ``certificate`` was rejected.
+
+        They trust just that certificate, which still tests its name and dates. If that has failed too, they
+        verify nothing.
+        """
         if certificate == self.certificate:
             return _Trust(_trusting_all(), Fitness.WRONG)
         return _Trust(_trusting_only(certificate), Fitness.UNTRUSTED, certificate)
@@ -153,7 +157,7 @@ class Visitor:
         return Response()
 
     def _redirected(self, request: Request, location: str) -> Request | None:
-        """Return the request to which a redirect leads; None unless that goes to this server."""
+        """Return the request that follows a redirect to ``location``; None if it leaves this server."""
         try:
             url = urlsplit(location)
             path = url.path + (f"?{url.query}" if url.query else "")
@@ -204,7 +208,7 @@ async def _read_head(connection: Connection) -> Response:
 
 @cache
 def _trusting_all() -> ssl.SSLContext:
-    """Return a context that verifies nothing: the requests have no secret."""
+    """Return a TLS context that accepts any certificate. That is safe, as the requests carry no secret."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context

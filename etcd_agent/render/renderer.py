@@ -409,14 +409,19 @@ def with_secret(file: RenderedFile) -> RenderedFile:
 
 @cache
 def _parser(delimiters: tuple[str, ...]) -> TemplateSandbox:
-    """Return an environment for texts alone. All renderers read them alike, so they share the results."""
+    """Return a Jinja2 environment with these delimiters, for parsing and compiling template source text.
+
+    It belongs to no resource or template directory, so all renderers can share what it produces.
+    """
     return Renderer("", sources={})._environment_of(delimiters)
 
 
 def _without_constants(delimiters: tuple[str, ...], text: str) -> tuple[str, dict[str, str]]:
-    """Return the text with variables for the strings that it begins by setting, and those variables.
+    """Replace the string literals in a template's leading ``{% set %}`` tags with variables.
 
-    ``adopt`` writes a template for each upstream. They differ only in such strings, so they share their code.
+    Returns the new source text, and the values of those variables. Templates that differ only in such
+    strings, like those that ``adopt`` writes for each upstream, can then share their compiled code. A
+    template with custom ``delimiters`` is returned unchanged.
     """
     constants: dict[str, str] = {}
     head = ""

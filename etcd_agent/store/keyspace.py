@@ -141,7 +141,7 @@ def _without_record(entry: Entry) -> Entry:
 
 
 def _without_reports(snapshot: Snapshot) -> Snapshot:
-    """Return the snapshot without the hosts' reports, which a plain read of all keys includes."""
+    """Return the snapshot without the keys in which the agents report their status."""
     entries = {key: entry for key, entry in snapshot.entries.items() if not key.startswith(REPORTS)}
     return snapshot if len(entries) == len(snapshot.entries) else replace(snapshot, entries=entries)
 

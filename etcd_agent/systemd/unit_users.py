@@ -17,7 +17,7 @@ _PROPERTIES = ("User", "Group", "SupplementaryGroups", "DynamicUser", "Environme
 
 
 def units_of(resource: Resource) -> list[Unit]:
-    """Return the units that ``[reload]`` names, by its setting or in its command."""
+    """Return the systemd units that the resource reloads: ``reload.unit``, or those in ``reload.cmd``."""
     if resource.reload.unit is not None:
         return [Unit(resource.reload.unit, resource)]
     return Unit.within(resource.reload.cmd, resource)

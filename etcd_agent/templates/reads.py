@@ -104,18 +104,22 @@ def volatile(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def follows_keys(function: _Function) -> _Function:
-    """Mark a plugin's function, so that a file which calls it is rendered again only if its keys change.
+    """Mark a plugin's template function as depending only on its arguments, the resource and the keys.
 
-    Its result and its warnings must follow from its arguments, the resource and the keys. It must keep no
-    value for a later call, and use neither ``View.layers``, ``View.without`` nor ``last_known``, whose reads
-    are not recorded.
+    A file that calls it is then rendered again only if its keys change. The function's warnings must depend
+    on nothing else either. It must keep no value for a later call, and use neither ``View.layers``,
+    ``View.without`` nor ``last_known``, whose reads are not recorded.
     """
     setattr(function, _FOLLOWS_KEYS, True)
     return function
 
 
 def of_plugin(function: Callable[..., Any], view: View) -> Callable[..., Any]:
-    """Return a plugin's function as templates call it. Without ``follows_keys`` it is volatile."""
+    """Wrap a plugin's function for use in templates, so that it gets ``view`` as its first argument.
+
+    Each call is recorded for the render cache. Unless the function is marked with ``follows_keys``, a file
+    that calls it is rendered anew every time, even if no key has changed.
+    """
     is_volatile = not getattr(function, _FOLLOWS_KEYS, False)
 
     def noted(*arguments: Any, **named: Any) -> Any:

@@ -103,7 +103,7 @@ class Secrets:
         return found
 
     def places(self, key: bytes, value: bytes) -> list[Place]:
-        """Return where the secrets of a value are, in ascending order."""
+        """Return the positions of the secrets to mask in `value`, the value of `key`, in ascending order."""
         if not (value and (self._patterns or self.masks_undeclared)):
             return []
         if key.startswith(_COPIES):

@@ -29,9 +29,10 @@ Find = Callable[[float], Iterable[str]]
 
 
 def parse_endpoints(endpoints: str | Iterable[str]) -> tuple[str, ...]:
-    """`http(s)://host:port` URLs from a list or a comma-separated string; `host:port` means http.
+    """Parse a list or a comma-separated string of endpoints into `http(s)://host:port` URLs.
 
-    Raises ValueError that names the endpoint which cannot be used, TypeError for what is no text.
+    A bare `host:port` means http. Raises ValueError for an invalid endpoint or if there is none, and
+    TypeError for an item that is not a string.
     """
     parts = endpoints.split(",") if isinstance(endpoints, str) else all_of("endpoints", endpoints, str, "str")
     urls = tuple(dict.fromkeys(_endpoint_url(part.strip()) for part in parts if part.strip()))

@@ -263,9 +263,10 @@ def refuse_foreign_quotes(entries: Iterable[Entry], values: Quotes, names: Quote
 
 
 def lists_of(keys: Mapping[bytes, bytes]) -> set[bytes]:
-    """Return the names of the lists among the keys of a document, with the empty ones.
+    """Return the names of all lists, including empty ones, in a document that is stored as these keys.
 
-    The items of `hosts` are hosts/0, hosts/1 and so on, or in a .properties file hosts[0], hosts[1].
+    `hosts` is a list if there are the keys hosts/0, hosts/1 and so on, or hosts[0], hosts[1] as in a
+    .properties file, or if its value is `[]`.
     """
     children: dict[bytes, set[str]] = {}
     for key in keys:

@@ -70,7 +70,10 @@ def _least_length(text: str, start: int, end: int) -> int:
 
 
 def refuse_deep_toml_keys(text: str) -> None:
-    """Raise TextError for a dotted key with too many parts. tomllib's memory grows with their square."""
+    """Raise TextError if a TOML text has a dotted key, such as `a.b.c`, with too many parts.
+
+    The memory that tomllib needs grows with the square of their number.
+    """
     part = rf"""\.[ \t]*+(?:[\w-]++|{_STRING}|'[^'\n]*+')[ \t]*+"""
     for token in re.finditer(rf"(?P<deep>(?:{part}){{{MAX_DEPTH}}})|{_TOML_TEXT}|#.*", text):
         if token["deep"]:

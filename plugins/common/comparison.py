@@ -46,7 +46,7 @@ def with_requests(
 
 @lru_cache(maxsize=1 << 10)
 def _dumped(options: ServerOptions) -> str:
-    """Return the form for a target's settings; "" for the usual options."""
+    """Return the options that are set as JSON, for a probe target's settings; "" if none is set."""
     given = {name: value for name, value in asdict(options).items() if value}
     return json.dumps(given) if given else ""
 

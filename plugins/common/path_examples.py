@@ -15,7 +15,7 @@ _MOST_CHARACTERS = 200
 
 
 def matches(pattern: str, path: str, *, ignores_case: bool = False) -> bool:
-    """Whether a regular expression matches. One that Python cannot read does not."""
+    """Whether an nginx or HAProxy regular expression matches a URL path; False if Python cannot parse it."""
     try:
         return re.search(_in_python(pattern), path, re.IGNORECASE if ignores_case else 0) is not None
     except (re.error, OverflowError):
@@ -24,7 +24,10 @@ def matches(pattern: str, path: str, *, ignores_case: bool = False) -> bool:
 
 @lru_cache(maxsize=1024)
 def paths_matching(pattern: str, folder: str = "") -> list[str]:
-    """Return a path in a folder for each alternative of a regular expression, as far as one is found."""
+    """Return example URL paths that match a regular expression, at most one for each of its alternatives.
+
+    They all lie below the URL path ``folder``. An alternative for which no example is found is left out.
+    """
     try:
         examples = _examples(_parser.parse(_in_python(pattern)))
     except (re.error, OverflowError):
@@ -43,7 +46,10 @@ def _in_python(pattern: str) -> str:
 
 
 def _examples(sequence: Any) -> list[str]:
-    """Return texts for a parsed expression: the first choice of each part, and then each other one alone."""
+    """Return example strings for a regular expression that Python's parser has split into ``sequence``.
+
+    The first takes the first alternative of each element. Each further one varies a single element.
+    """
     parts = [_choices(kind.name, argument) for kind, argument in sequence]
     first = [choices[0] for choices in parts]
     others = ([*first[:at], it, *first[at + 1 :]] for at, choices in enumerate(parts) for it in choices[1:])

@@ -347,7 +347,7 @@ def auth_type(console: Console, timeout_s: float) -> str:
 
 
 def settings_in_force(console: Console, timeout_s: float) -> dict[str, str]:
-    """Ask the running pgbouncer for its settings; none if there is no console that answers."""
+    """Ask the running pgbouncer for its settings; empty if its admin console cannot be asked."""
     try:
         table = _asked(console, "SHOW CONFIG", timeout_s) if console.conninfo else ""
     except ReloadError:

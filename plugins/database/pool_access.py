@@ -61,11 +61,11 @@ class Login:
 
     @property
     def is_local(self) -> bool:
-        """Whether it uses a Unix socket."""
+        """Whether this login connects through a Unix socket."""
         return self.host.startswith(("/", "@"))
 
     def password(self) -> str | None:
-        """Return the password that libpq takes from the password file; None if it is not known."""
+        """Return this login's password as libpq finds it in the password file; None if it is not known."""
         hosts = (self.options.get("host", self.host), "localhost" if self.is_local else "*")
         wanted = (hosts, (self.port,), ("pgbouncer",), (self.user,))
         for line in (_read(self.options["passfile"]) or "").splitlines():
@@ -79,7 +79,10 @@ class Login:
 def judge(
     resource: Resource, console: pool.Console, files: Mapping[str, bytes], previous: Mapping[str, bytes]
 ) -> None:
-    """Refuse the change if pgbouncer would admit the agent with the ``previous`` files, but not after it."""
+    """Refuse the change if the new ``files`` would lock the agent out of pgbouncer's admin console.
+
+    An obstacle that the ``previous`` files have too does not count. Both map destinations to contents.
+    """
     ini = next((dest for dest in files if pool.has_marker(files[dest])), "")
     lists = other_users.dests(resource)
     if not console.conninfo or not any(map(previous.get, (ini, *lists))):
@@ -119,7 +122,10 @@ def judge(
 
 
 def _of_connection(login: Login, settings: Mapping[str, str]) -> Iterator[str]:
-    """Yield why the agent cannot connect."""
+    """Yield a message for each pgbouncer setting that would keep the agent from connecting with ``login``.
+
+    This covers the port, the socket directory, the listening address and the TLS mode.
+    """
     if settings.get("listen_port", "6432") != login.port:
         yield _ADDRESS.format("listen_port")
     if login.is_local:
@@ -144,7 +150,11 @@ def _of_connection(login: Login, settings: Mapping[str, str]) -> Iterator[str]:
 def _of_user(
     login: Login, settings: Mapping[str, str], read: Callable[[str], str | None]
 ) -> Iterator[tuple[str, str]]:
-    """Yield why the agent's user is rejected, with a secret detail that tells such obstacles apart."""
+    """Yield (message, detail) for each reason why pgbouncer's admin console would reject the agent's user.
+
+    For a wrong password, the detail is the secret entry in the list of users, so that two wrong passwords can
+    be told apart. Otherwise it is "". ``read`` returns the text of a file, or None if that is unknown.
+    """
     if not login.user or (login.user == "pgbouncer" and login.is_local):  # That user needs no setting.
         return
     if login.user not in _words(settings.get("admin_users", "")):
@@ -171,7 +181,10 @@ def _of_user(
 
 
 def _hba_methods(login: Login, text: str | None) -> set[str]:
-    """Return the methods of the lines that may admit the agent; "" stands for one that is not known."""
+    """Return the authentication methods by which the hba file ``text`` may admit the agent to the console.
+
+    The result is ``{""}`` if they cannot be known, because ``text`` is None or refers to other files.
+    """
     if text is None or re.search(r"(?m)^[^#\n]*(?:@|include)", text):
         return {""}
     methods: set[str] = set()
@@ -187,7 +200,10 @@ def _hba_methods(login: Login, text: str | None) -> set[str]:
 
 
 def _fits(login: Login, secret: str) -> bool:
-    """Whether the agent's password fits a password or hash in the list of users."""
+    """Whether the agent's password matches ``secret``, a password or hash from pgbouncer's userlist.txt.
+
+    It is false if the agent's password is not known.
+    """
     if (password := login.password()) is None:
         return False
     if _MD5.fullmatch(secret):

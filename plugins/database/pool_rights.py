@@ -51,7 +51,10 @@ class _Access:
             yield from (pair for pair in pairs if self.is_open(*pair))
 
     def lent(self, own: str, other: str) -> tuple[str, str, str] | None:
-        """Return who gets whose rights in which database through two entries; None if nobody does."""
+        """Describe what the user of pgbouncer's database entry ``own`` gains through the entry ``other``.
+
+        Returns that user, the user as whom it can act there, and the database; None if it gains no rights.
+        """
         if not self.is_open(own, other):
             return None
         return self.users[own], self.users[other], self.databases[other]

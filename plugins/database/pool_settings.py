@@ -17,14 +17,15 @@ _TLS_FILES = ("ca_file", "cert_file", "key_file")
 
 
 def of(content: bytes) -> dict[str, str]:
-    """Return the section ``[pgbouncer]`` of a file."""
+    """Return the settings in the section ``[pgbouncer]`` of a configuration file's content, by name."""
     return differences.sections(os.fsdecode(content))["pgbouncer"]
 
 
 def refuse_missing_files(new: Mapping[str, str], old: Mapping[str, str], written: Collection[str]) -> None:
-    """Refuse the change if pgbouncer must newly read a file that neither exists nor is ``written`` with it.
+    """Refuse the change if pgbouncer's ``new`` settings name a missing file that the ``old`` ones did not.
 
-    pgbouncer keeps its users through a reload with such a file, and so fails only at its next start.
+    The files at the paths ``written`` come with the change, and count as present. A reload would not reveal
+    the mistake: pgbouncer keeps its users, and fails only at its next start.
     """
     coming = set(map(os.path.realpath, written))
     for name, path in sorted(set(_read_files(new)) - set(_read_files(old))):
@@ -38,7 +39,10 @@ def refuse_missing_files(new: Mapping[str, str], old: Mapping[str, str], written
 def refuse_unknown(
     new: Mapping[str, str], old: Mapping[str, str], ask: Callable[[], Collection[str]]
 ) -> None:
-    """Refuse the change if it adds a setting that pgbouncer lacks. ``ask`` returns its names, or none."""
+    """Refuse the change if ``new`` has a setting that ``old`` lacks and the running pgbouncer does not know.
+
+    ``ask`` returns the names of the settings that pgbouncer knows. If it returns none, nothing is refused.
+    """
     if (added := new.keys() - old.keys()) and (known := ask()):
         for name in sorted(added.difference(known)):
             refuse_change(f"/pgbouncer/{name}: the running pgbouncer has no such setting")
@@ -56,7 +60,10 @@ def _read_files(settings: Mapping[str, str]) -> Iterator[tuple[str, str]]:
 
 
 def _is_missing(path: str) -> bool:
-    """Whether there is certainly no such file. A relative path depends on how pgbouncer was started."""
+    """Whether ``path`` is known not to be a file, because nothing or a directory is there.
+
+    It is false if the agent cannot tell: for a relative path, or one that the agent may not see.
+    """
     if not os.path.isabs(path) or surroundings.is_hidden(path):
         return False
     try:

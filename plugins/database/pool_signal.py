@@ -25,7 +25,11 @@ def is_rejection(error: ReloadError) -> bool:
 
 
 def held(console: pool.Console, timeout_s: float) -> pool.Shown | None:
-    """As ``pool.held``, but after a rejected login it sends SIGHUP, and waits until the login works."""
+    """Return the configuration that the running pgbouncer has loaded; None if it does not run.
+
+    If its admin console rejects the login, this sends SIGHUP so that pgbouncer reads its files again, and
+    retries for up to ``timeout_s``. Raises ReloadError.
+    """
     deadline_s, is_signalled = time.monotonic() + timeout_s, False
     while True:
         try:
@@ -46,7 +50,10 @@ def held(console: pool.Console, timeout_s: float) -> pool.Shown | None:
 
 
 def _listener(login: Login, timeout_s: float) -> int | None:
-    """Return the pgbouncer behind the console's Unix socket. No other process may get the signal."""
+    """Return the PID of the process that listens on the admin console's Unix socket, if that is a pgbouncer.
+
+    Returns None otherwise, and if ``login`` uses no socket file.
+    """
     if not login.host.startswith("/"):
         return None
     try:

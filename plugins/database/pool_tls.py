@@ -111,7 +111,7 @@ def _needs(database: Database) -> Mapping[str, str]:
 
 
 def as_options(settings: Mapping[str, str]) -> dict[str, str]:
-    """Return pgbouncer's settings of TLS to the servers as libpq's options; none if it has none."""
+    """Translate pgbouncer's settings for TLS to its servers into libpq options; empty if none is set."""
     options = {name: settings[setting] for name, setting in _SETTINGS.items() if settings.get(setting)}
     if options and not options.setdefault("sslmode", "prefer").startswith("verify"):
         options.pop("sslrootcert", None)  # Unlike libpq, pgbouncer does not verify just because it has a CA.
@@ -119,7 +119,10 @@ def as_options(settings: Mapping[str, str]) -> dict[str, str]:
 
 
 def with_options(database: Database, of_pool: Mapping[str, str]) -> Database:
-    """Return the database as pgbouncer reaches it. ``of_pool`` is the result of ``as_options``."""
+    """Return a copy of the database whose security options are replaced by pgbouncer's, ``of_pool``.
+
+    The copy describes the connection that pgbouncer would make. ``of_pool`` is a result of ``as_options``.
+    """
     others = {name: value for name, value in database.options.items() if not is_about_security(name)}
     own = {name: value for name, value in database.pgbouncer.items() if not is_about_security(name)}
     return replace(database, options={**others, **of_pool}, pgbouncer=own)

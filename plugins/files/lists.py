@@ -14,7 +14,11 @@ from etcd_common.documents import comparison
 
 
 def gaps(form: str, old: bytes, new: bytes) -> list[tuple[str, int]]:
-    """Return the path and the first missing number of each list in ``old`` that is a map in ``new``."""
+    """Find the lists in the document ``old`` that have become maps in ``new`` because an index is missing.
+
+    Returns the position of each in the document, such as "/db/hosts", and its first missing index. ``form``
+    is the format of both documents. The result is empty if one of them cannot be parsed.
+    """
     try:
         return list(_gaps(comparison.data_of(form, old.decode()), comparison.data_of(form, new.decode()), ""))
     except (ValueError, RecursionError):  # Someone else's file may have any content.

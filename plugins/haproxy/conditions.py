@@ -40,7 +40,10 @@ class Environment:
         return {name: self._variables[name] for name in names if name in self._variables}
 
     def active(self, text: str) -> str:
-        """Return the text without the lines that `.if` switches off. HAProxy decides each condition."""
+        """Return the configuration text with the `.if` lines and the inactive branches blanked out.
+
+        The HAProxy binary evaluates each condition.
+        """
         if ".if" not in text:
             return text
         kept, blocks = [], list[tuple[bool, bool]]()  # whether each open block is on, and has been on

@@ -143,7 +143,7 @@ def _listeners(section: Section) -> Iterator[rehearsing.Listener]:
 
 
 def _backends_of(section: Section, backends: Mapping[str, Section]) -> list[Section]:
-    """Return the backends to which a section may pass requests. A computed name may be that of any."""
+    """Return the backends to which an HAProxy section may pass requests; all if it computes a name."""
     names = {words[0] for each in ("use_backend", "default_backend") for words in section.arguments(each)}
     is_computed = any("%[" in name for name in names)
     return [each for name, each in backends.items() if is_computed or name in names]

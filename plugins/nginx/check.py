@@ -39,11 +39,11 @@ def check(
 
 
 def check_whole_files(conf: str, invocation: Invocation, staged: Staged, timeout_s: float) -> None:
-    """Test nginx's new files on a copy, as ``check`` does. If that fails, test them in isolation at their
-    real paths.
+    """Run nginx's configuration test on the new files, ``staged``. Raises CheckError if they fail it.
 
-    The second result decides, if it can be had. The copy needs no privileges, but lacks any file that only a
-    module's own files refer to. Raises CheckError.
+    It first tests a copy, as ``check`` does. That needs no privileges, but the copy lacks any file that only
+    a module's own files refer to. So after a failure, the files are tested again at their real paths in an
+    isolated file system. If such isolation is possible, this second test decides.
     """
     try:
         check(conf, invocation, staged, timeout_s, may_be_unread=True)

@@ -53,7 +53,7 @@ class File:
         return self.text.startswith(resolver.HEADER.decode())
 
     def is_like(self, other: File) -> bool:
-        """Whether both are the same text in the same place, and include the files of the same names."""
+        """Whether this file and ``other`` have the same path, parsed text and included paths."""
         if (self.path, self.real) != (other.path, other.real) or self.statements is not other.statements:
             return False
         return self.includes.keys() == other.includes.keys() and all(
@@ -117,10 +117,10 @@ class Configuration:
     def shared(
         cls, conf: str, contents: Mapping[str, bytes] | None = None, removed: Collection[str] = ()
     ) -> Configuration:
-        """As the constructor, but do not repeat the work of recent calls. Each hook of a pass makes one.
+        """Return a configuration as the constructor does, but reuse a recent one with unchanged files.
 
-        The files are not read again while their signatures are the same. If they are read, and turn out to
-        be those of a recent configuration, both share what is derived from them.
+        This spares each plugin hook from reading all files again. If the files must be read, but turn out to
+        equal those of a recent configuration, the two share the results that ``derived`` has cached.
         """
         if surroundings.is_container():
             return cls(conf, contents, removed)
@@ -136,7 +136,10 @@ class Configuration:
         return new
 
     def derived(self, compute: Callable[[Configuration], _T]) -> _T:
-        """Return the result of a function that depends only on ``files``. Nobody may change that result."""
+        """Return ``compute(self)``, which is computed once and then cached.
+
+        ``compute`` must depend only on ``files``, and callers must not modify its result.
+        """
         if compute not in self._derived:
             self._derived[compute] = compute(self)
         result: _T = self._derived[compute]
@@ -148,13 +151,13 @@ class Configuration:
         )
 
     def _is_current(self) -> bool:
-        """Whether each look at the disk would give the same answer again."""
+        """Whether this configuration may be reused: it is recent, and its files on disk are unchanged."""
         return time.monotonic() < self._shared_until_s and all(
             seen is not None and look(path) == seen for look, path, seen in self._looks
         )
 
     def _look(self, look: Callable[[str], _T], path: str) -> _T:
-        """Look at the disk, and note the answer for ``_is_current``."""
+        """Return ``look(path)``, a query of the file system, and record it for ``_is_current``."""
         self._looks.append((look, path, seen := look(path)))
         return seen
 
@@ -186,7 +189,7 @@ class Configuration:
                     yield f"{file.path}:{statement.line}", self.path(statement.arguments[0])
 
     def is_on_disk(self, file: File) -> bool:
-        """Whether nginx would read this text if it opened the file now."""
+        """Whether the file on disk already has the content that this configuration assumes for it."""
         try:
             return file.real not in self._contents or self.view.read(file.path) == self._contents[file.real]
         except OSError:
@@ -227,7 +230,11 @@ class Configuration:
         return file
 
     def _resolved(self, path: str) -> str:
-        """Return the real path. A link to a future file has no signature that would show a new target."""
+        """Return a file's path with its symbolic links resolved.
+
+        A link to a file that the change writes or removes, or that is already loaded, is recorded, so that
+        ``_is_current`` notices if it later points elsewhere.
+        """
         real = self._real(path)
         if real != path and (real in self._contents or real in self._removed or real in self.files):
             self._looks.append((self.view.real, path, real))

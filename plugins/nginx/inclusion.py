@@ -73,8 +73,9 @@ def require_loadable(conf: str, files: Mapping[str, bytes]) -> None:
 
 
 def around(conf: str, files: Mapping[str, bytes]) -> Configuration | None:
-    """Return the configuration with a resource's files; None if the plugin has written none of them, or if it
-    cannot be read.
+    """Read nginx's configuration from the main file ``conf``, as it is with a resource's ``files`` in place.
+
+    Returns None if this plugin has written none of those files, or if the configuration cannot be read.
     """
     return _read(conf, files) if _ours(files) else None
 

@@ -75,7 +75,11 @@ class ServerRequests:
         return _requests_for(tuple(self._routes[name] or by_variable), self._checks.get(name))
 
     def of_lines(self, lines: Sequence[Directive]) -> tuple[dict[str, Request], ServerOptions]:
-        """As ``of``, for the lines of one location that pass to an address instead of an upstream."""
+        """Return the requests and options with which to probe a server that a location names directly.
+
+        ``lines`` are the location's directives, such as ``proxy_pass``, that have an address instead of an
+        upstream.
+        """
         routes = [self._by_line[line] for line in lines if line in self._by_line]
         return _named({route.site: _request(route, route.path, routes) for route in routes[:1]}, routes)
 
@@ -125,7 +129,12 @@ class ServerRequests:
 def _requests_for(
     passing: tuple[_Route, ...], check: UpstreamCheck | None
 ) -> tuple[Mapping[str, Request], ServerOptions]:
-    """Return the requests for an upstream with these routes and this health check, and how to send them."""
+    """Return the HTTP requests with which to probe an upstream's servers, and the options for sending them.
+
+    ``passing`` has the locations that pass to the upstream. Each of their first few sites is probed with the
+    URL path of the health check ``check`` if that is meant for it, or else with that of its shortest
+    location.
+    """
     routes = sorted(passing, key=lambda route: len(route.location))
     requests = {}
     if check:
@@ -142,7 +151,11 @@ def _requests_for(
 def _named(
     requests: Mapping[str, Request], routes: Sequence[_Route]
 ) -> tuple[dict[str, Request], ServerOptions]:
-    """Return the requests of the sites by their names in a target, and the options of the first route."""
+    """Return each site's probe request under the name "site NAME", and the options for sending them.
+
+    A site none of whose ``routes`` sets X-Forwarded-Proto itself gets a second request, "site NAME without
+    TLS". The options are those of the first route.
+    """
     named = {f"site {site}": request for site, request in requests.items()}
     for site in requests.keys() - {route.site for route in routes if route.scheme}:
         named[f"site {site} without TLS"] = replace(requests[site], scheme="http")

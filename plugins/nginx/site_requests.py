@@ -124,11 +124,14 @@ class SiteMap:
         return "ssl" in self._options[listener.host, listener.port] or self._words(around, "ssl") == ["on"]
 
     def options_of(self, listener: Listener) -> set[str]:
-        """Return the options of all ``listen`` lines on a listener's address."""
+        """Return the options of all ``listen`` directives with the address and port of ``listener``."""
         return self._options[listener.host, listener.port]
 
     def address_of(self, listener: Listener) -> str | None:
-        """Return the address that reaches a listener from this host; None if none does."""
+        """Return the address at which this host can reach ``listener``; None if there is none.
+
+        For a wildcard, that is a loopback address that no other ``listen`` directive names.
+        """
         hosts = [listener.host]
         if loopbacks := {_ANY_IPV4: ("127.0.0.1", "127.0.0.2"), _ANY_IPV6: ("[::1]",)}.get(listener.host):
             # A server that names the address itself gets all its requests.
@@ -145,12 +148,15 @@ class SiteMap:
         return f"{'https' if is_tls else 'http'}://{address}:{listener.port}"
 
     def reached_at(self, address: str, port: int) -> list[Listener]:
-        """Return the listeners that get a connection to an address, which has no brackets."""
+        """Return the listeners that get a connection to an IP address and port: exact ones, or wildcards.
+
+        An IPv6 ``address`` is given without brackets.
+        """
         own, wildcard = (f"[{address}]", _ANY_IPV6) if ":" in address else (address, _ANY_IPV4)
         return self._sharing(own, port) or self._sharing(wildcard, port)
 
     def default_among(self, sharing: Sequence[Listener]) -> Directive:
-        """Return the server that gets the unknown names on the address of these listeners."""
+        """Return the ``server`` block that gets unknown host names, among listeners on one address."""
         defaults = (other for other in sharing if {"default_server", "default"} & set(other.options))
         return next(defaults, sharing[0]).server
 
@@ -187,19 +193,19 @@ class SiteMap:
             yield from self.sample_paths(location)
 
     def _locations(self, block: Directive) -> Iterator[tuple[str, str, Directive]]:
-        """Yield each location in a block after its modifier and its pattern, also the nested ones."""
+        """Yield (modifier, pattern, directive) for each ``location`` in a block, including nested ones."""
         for location in self._lines(block, "location"):
             yield *_pattern_of(location), location
             yield from self._locations(location)
 
     def refused_patterns(self, server: Directive) -> Iterator[tuple[Directive, list[str]]]:
-        """Yield each location that refuses a regular expression, with some paths that match it."""
+        """Yield each regex location in ``server`` that may answer 401 or 403, with example URL paths."""
         for modifier, pattern, location in self._locations(server):
             if modifier.startswith("~") and self._may_refuse(location):
                 yield location, paths_matching(pattern)
 
     def rule_paths(self, server: Directive) -> Iterator[str]:
-        """Yield paths for the expressions of rewrites, and for those of locations that begin with ^."""
+        """Yield example URL paths for a ``server`` block's rewrites and ^-anchored regex locations."""
         locations = list(self._locations(server))
         patterns = [pattern for modifier, pattern, _ in locations if "~" in modifier and pattern[:1] == "^"]
         for block in (server, *(each for *_, each in locations)):
@@ -207,7 +213,11 @@ class SiteMap:
         return (path for pattern in patterns for path in paths_matching(pattern))
 
     def file_paths(self, server: Directive, stem: str) -> Iterator[str]:
-        """Yield a path for each location, where possible, that leads to a file with this stem."""
+        """Yield URL paths that request a file named ``stem`` from the locations of a ``server`` block.
+
+        For the stem "x", they are "/x", "/img/x" for ``location /img``, and "/x.php" for a location that
+        matches that extension. Locations for which no such URL path can be made are skipped.
+        """
         yield f"/{stem}"
         for modifier, pattern, _ in self._locations(server):
             for path in paths_matching(pattern)[:1] if modifier.startswith("~") else [f"{pattern}/"]:
@@ -216,9 +226,10 @@ class SiteMap:
                     yield f"{folder.rstrip('/')}/{stem}{name.removeprefix('file')}"
 
     def file_for(self, server: Directive, path: str) -> str | None:
-        """Return the file that ``root`` or ``alias`` makes of a path.
+        """Return the path of the file that nginx serves for the URL path ``path``, by ``root`` or ``alias``.
 
-        Returns "" if a backend or a ``return`` answers instead, and None if only nginx can tell the file.
+        Returns "" if a backend or a ``return`` answers instead, and None if only nginx can tell which file it
+        is.
         """
         location = self._location_for(server, path) or server
         if self._needs_no_file(server, location, path):
@@ -235,7 +246,7 @@ class SiteMap:
         return f"html{path}"
 
     def opens_file(self, server: Directive, path: str) -> bool:
-        """Whether nginx first tries the file under this very path, in whichever directory."""
+        """Whether nginx first looks for a file under this URL path as it is, without rewriting it."""
         location = self._location_for(server, path) or server
         return not (self._needs_no_file(server, location, path) or self._changes_path(server, location, path))
 
@@ -249,12 +260,18 @@ class SiteMap:
         return is_rewritten or self._words([location], "try_files")[:1] not in ([], ["$uri"])
 
     def withholding_modifier(self, server: Directive, path: str) -> str | None:
-        """Return the modifier of a path's location, such as "~"; None unless that withholds its files."""
+        """Return the modifier, such as "~", of the location for a URL path, if that location sends no files.
+
+        That is so if it hides them or passes them to an application server. Otherwise the result is None.
+        """
         location = self._location_for(server, path)
         return _pattern_of(location)[0] if location and self._withholds_files(location) else None
 
     def withholding_rules(self, server: Directive) -> list[object]:
-        """Return the lines that decide which files are sent; none if no location withholds any."""
+        """Return the rules that decide which files a ``server`` block sends, to compare two versions.
+
+        The result is empty unless a location hides its files or passes them to an application server.
+        """
         blocks = [server, *(each for *_, each in self._locations(server))]
         if not any(map(self._withholds_files, blocks[1:])):
             return []
@@ -267,14 +284,21 @@ class SiteMap:
         ]
 
     def _withholds_files(self, location: Directive) -> bool:
-        """Whether a location passes its files to an application server, or pretends not to have them."""
+        """Whether a location keeps visitors from downloading its files.
+
+        It does if it passes requests to FastCGI, uWSGI or SCGI, returns 404, 410 or 444, or is ``internal``.
+        """
         blocks = (location, *self._lines(location, "if"))
         is_run = any(self._lines(block, name) for block in blocks for name in _APPLICATION_PASSES)
         is_hidden = any(status in _HIDING_STATUSES for status in self._words([location], "return")[:1])
         return is_run or is_hidden or bool(self._lines(location, "internal"))
 
     def bypassing_paths(self, server: Directive) -> Iterator[str]:
-        """Yield paths that a regular expression takes away from a folder that may refuse them."""
+        """Yield example URL paths in a protected part of a site that another regex location takes over.
+
+        Such a request may bypass the protection. An example is "/admin/file.php", if ``location /admin`` asks
+        for a login and a separate location handles PHP files.
+        """
         locations = list(self._locations(server))
         expressions = [(pattern, each) for modifier, pattern, each in locations if modifier.startswith("~")]
         folders = [(pattern, each) for modifier, pattern, each in locations if modifier in ("", "^~")]
@@ -287,7 +311,7 @@ class SiteMap:
                     yield from (it for it in paths if self._location_for(server, it) is location)
 
     def looks_for_file(self, server: Directive, path: str) -> bool:
-        """Whether anyone would get the file at a path, if it existed."""
+        """Whether an anonymous visitor would get the file for a URL path, if that file existed."""
         location = self._location_for(server, path) or server
         is_answered = self._redirects(server, path) or self._redirects(location, path)
         conditions = " ".join(self._words([location], "if"))
@@ -348,17 +372,17 @@ class SiteMap:
         return has_login or ("all" in self._words(around, "deny") and not is_allowed)
 
     def _may_refuse(self, block: Directive) -> bool:
-        """Whether a server or a location has a rule by which a stranger may get 401 or 403."""
+        """Whether a ``server`` or ``location`` block may answer an anonymous visitor with 401 or 403."""
         statuses = {word for it in (block, *self._lines(block, "if")) for word in self._words([it], "return")}
         is_denied = "all" in self._words((*block.blocks, block), "deny")
         return is_denied or self._refuses(block) or not statuses.isdisjoint(("401", "403"))
 
     def may_refuse_at(self, server: Directive, path: str) -> bool:
-        """Whether a stranger may get 401 or 403 for a path."""
+        """Whether an anonymous visitor may get 401 or 403 for a URL path in this ``server`` block."""
         return self._may_refuse(self._location_for(server, path) or server)
 
     def limits_at(self, server: Directive, path: str) -> tuple[int, ...]:
-        """Return the statuses from 500 with which nginx refuses too many requests for a path."""
+        """Return the 5xx statuses with which ``limit_req`` or ``limit_conn`` may reject a URL path."""
         location = self._location_for(server, path) or server
         return self._statuses_of_limits((*location.blocks, location))
 

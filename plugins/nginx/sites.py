@@ -25,7 +25,11 @@ _NAME = re.compile(r"[\w-]{1,63}(\.[\w-]{1,63})*", re.ASCII)
 
 
 def describe(configuration: Configuration, invocation: Callable[[], Invocation] | None) -> rehearsing.Sites:
-    """Return the answer of ``agent_sites``. Without ``invocation``, nginx cannot be started."""
+    """Describe nginx for a rehearsal: the requests to send to its sites, its backends, and how to start it.
+
+    This is the result of the hook ``agent_sites``. ``invocation`` returns how the running nginx was started.
+    If it is None, the description offers no way to start a private nginx.
+    """
     return replace(
         configuration.derived(_sites_in),
         program=invocation and (lambda: program(configuration, invocation())),
@@ -34,7 +38,10 @@ def describe(configuration: Configuration, invocation: Callable[[], Invocation] 
 
 
 def _sites_in(configuration: Configuration) -> rehearsing.Sites:
-    """Return the part of the description that follows from the texts alone."""
+    """Describe nginx's sites for a rehearsal, as far as the configuration files alone tell.
+
+    That covers the requests to send, how nginx routes them, and the backends, but not how to start nginx.
+    """
     sites, unasked = configuration.derived(SiteMap), []
     choice = _Choice(sites)
     requests: dict[rehearsing.Request, str] = {}
@@ -94,7 +101,7 @@ def _sites_in(configuration: Configuration) -> rehearsing.Sites:
 
 
 def program(configuration: Configuration, invocation: Invocation) -> rehearsing.Program:
-    """Return how to run nginx as its master was started."""
+    """Return the commands and settings with which a rehearsal starts nginx like the real one."""
     command = [invocation.binary, "-c", configuration.main.path]
     command += ("-p", invocation.prefix) if invocation.prefix else ()
     command += ("-g", invocation.directives) if invocation.directives else ()
@@ -115,7 +122,10 @@ def program(configuration: Configuration, invocation: Invocation) -> rehearsing.
 
 
 def _backends(configuration: Configuration) -> Iterator[tuple[str, str]]:
-    """Yield each address that gets requests, and its name. That of an upstream comes last."""
+    """Yield (address, name for reports) for each backend to which nginx passes requests.
+
+    The servers of upstreams come last, so that in a dictionary the name "upstream NAME" wins.
+    """
     directives = [each for each in configuration.directives() if each.arguments and each.blocks]
     for line in (each for each in directives if each.name in references.PASSES):
         yield re.sub(r"[][]", "", address := address_of(line.arguments[0])), address

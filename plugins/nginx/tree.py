@@ -102,7 +102,11 @@ def copy_tree(
 
 
 def _to_copy(configuration: Configuration, edits: Mapping[File, Collection[Edit]]) -> list[File]:
-    """Return the main file, and then the files that nginx cannot check where they are."""
+    """Return the configuration files that must be copied for nginx's check, beginning with the main file.
+
+    A file is copied if it has ``edits``, differs from the disk, or includes a copied file. It is also copied
+    if its path, or one that it includes, has unusual characters.
+    """
 
     @cache
     def needs_copy(file: File) -> bool:

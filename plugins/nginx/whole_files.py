@@ -105,7 +105,10 @@ def direct_targets(
 
 
 def address_of(target: str) -> str:
-    """Return the address in an argument of ``proxy_pass`` and its like; "" if variables make it."""
+    """Return "HOST:PORT" or "unix:PATH" for the argument of a directive such as ``proxy_pass``.
+
+    Returns "" if variables keep the address from being known.
+    """
     if socket := re.match(r"(?:\w+://)?(unix:[^:$]+)(?::|\Z)", target):
         return socket[1]
     if "$" in target:  # nginx resolves it by itself, for each request.

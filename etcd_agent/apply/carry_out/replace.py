@@ -159,9 +159,10 @@ def _evidence(work: Work, seen: Seen, plan: Plan, comparison: Comparison | None)
 
 
 def _needs_all_checks(work: Work, seen: Seen) -> bool:
-    """Whether all health checks must run before a change, and not only those of its files and a sample.
+    """Whether all health checks must run before a change, not just those of the changed files and a sample.
 
-    A group wants to know all that fails. A reload that is delayed or owed also covers other files.
+    That is so if there are only a few, or if the host's group needs to know all failures. It is also so if
+    the reload is delayed or an earlier one is still due, because it then loads other changes too.
     """
     if work.gate is not None or len(work.resource.health.upstreams) <= _FEW_CHECKS:
         return True
@@ -268,7 +269,12 @@ def swap(work: Work, plan: Plan, record: ServiceRecord, *, is_delayed: bool = Fa
 
 
 def _report_overwritten_edits(work: Work, plan: Plan, written: Content, generation: int) -> None:
-    """Name the saved copy of each file that has other bytes than the agent has given it."""
+    """Log a warning for each manually edited file that the plan overwrites, with the command to restore it.
+
+    ``written`` describes the files as the agent wrote them. ``generation`` is the number of the backup that
+    has the edits. For a resource that copies whole files from keys, the warnings are also kept for its
+    status.
+    """
     name = work.resource.name
     cure = f"the edit is saved, and `etcd-py-agent rollback {name} --to {generation}` restores it"
     for dest in plan.edited(written):
@@ -331,7 +337,10 @@ def keep_files(work: Work, seen: Seen, plan: Plan, snapshot: Snapshot) -> PassOu
 
 
 def _repeat_new_checks(work: Work, seen: Seen, plan: Plan, snapshot: Snapshot) -> None:
-    """Check the files again if the checks have changed. Those of another release only get a warning."""
+    """Run the resource's check on the files again if the check itself has changed since they passed it.
+
+    A failure raises CheckError. It is only a warning if another release of the agent wrote the files.
+    """
     record = work.state.record()
     checked = record.after_check(work.checker.identity(work.resource))
     if not record.checked_by or checked == record:

@@ -68,7 +68,10 @@ class Work:
         return not is_new and self.is_by_programs(before, after)
 
     def is_by_programs(self, before: Content, after: Content) -> bool:
-        """Whether only keys of programs make the two contents differ, and none has replaced a setting."""
+        """Whether the files ``before`` and ``after`` differ only by keys that programs update.
+
+        It is false if a key with a lease has replaced a value that had no lease.
+        """
         if self.urgent is None or self.urgent.overrides(before, after):
             return False
         return bool(self.urgent.changed_by_programs(before, after))

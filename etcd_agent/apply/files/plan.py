@@ -78,7 +78,10 @@ class Plan:
         return not self.actions and not self.reload_pending
 
     def edited(self, written: Content) -> list[str]:
-        """Return those of the files to be changed that have other bytes than the agent has ``written``."""
+        """Return the paths of the files that this plan overwrites or removes, and that someone has edited.
+
+        ``written`` has the hashes of the files as the agent wrote them.
+        """
         return [
             each.dest
             for each in self.actions
@@ -87,7 +90,10 @@ class Plan:
         ]
 
     def declares_anew(self, standing: Content) -> bool:
-        """Whether it has declared answers that were written since the ``standing`` files."""
+        """Whether the plan has expected HTTP answers, and a key that lists such answers has changed.
+
+        The keys are compared with those from which the files in use, ``standing``, were rendered.
+        """
         keys = differing_keys(standing.keys, self.target.keys) if self.expected else ()
         return any(key.endswith(f"/{expected_answers.NAME}") for key in keys)
 
@@ -277,7 +283,11 @@ def vanished(known: Mapping[str, int], snapshot: Snapshot, max_ratio: float, per
 
 
 def _loss(known: Collection[str], snapshot: Snapshot, max_ratio: float) -> str:
-    """Describe too great a loss. Each new key makes up for one that is gone, so servers may be replaced."""
+    """Return an error message if too many of the ``known`` keys are missing from ``snapshot``; otherwise "".
+
+    ``max_ratio`` is the share that may go, and a few keys always may. Each new key without a lease makes up
+    for a missing one, so that a list of servers can be replaced.
+    """
     gone = sum(key not in snapshot.entries and not drain.is_mark(key) for key in known)
     if gone <= _FEW_KEYS:
         return ""
@@ -335,8 +345,10 @@ def wanted_state(file: RenderedFile, before: FileState | None, default_owner: tu
 
 
 def owner_of_new(known: FileState | None, agent: tuple[int, int], folder_gid: int | None) -> tuple[int, int]:
-    """The owner of a new file. A sensitive file gets it with each apply, but does not move to the folder's
-    group if it has another one.
+    """Return the default (uid, gid) of a rendered file. ``agent`` has the agent's own IDs.
+
+    The group is ``folder_gid``, that of the file's set-group-ID directory, unless that is None. It is the
+    agent's group otherwise, and also if the existing file, ``known``, does not have ``folder_gid``.
     """
     if folder_gid is None or (known is not None and known.gid != folder_gid):
         return agent

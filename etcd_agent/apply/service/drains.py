@@ -151,11 +151,11 @@ class Drains:
         return False
 
     def undrain(self, holder: str, keys: Collection[str]) -> None:
-        """Put the instances that the resource ``holder`` has drained back into the traffic, unless another
-        needs that.
+        """Send traffic again to the service instances that the resource ``holder`` has drained.
 
-        It also removes the drain marks that an earlier run of the agent has left for ``keys``. If the store
-        fails, the marks expire with their lease.
+        An instance stays drained while another resource needs that. Drain marks that an earlier run of the
+        agent has left for the instances with these ``keys`` are removed too. If the store fails, the marks
+        expire with their lease.
         """
         with self._lock:
             left = set(keys).difference(*self._drains)

@@ -41,11 +41,9 @@ def directives(message: str) -> str:
 
 
 def _permission(message: str) -> str:
-    """Return the systemd directive that would allow what an error message shows the sandbox to have denied,
-    or "".
+    """Return the systemd directive that lifts the restriction behind an error message; "" if none is known.
 
-    It covers netlink sockets and capabilities. Unlike that of ``directives``, the result never quotes the
-    message.
+    It recognizes denied netlink sockets and missing capabilities. The result never quotes the message.
     """
     if _NO_NETLINK.search(message):
         return "RestrictAddressFamilies=AF_NETLINK"

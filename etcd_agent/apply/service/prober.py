@@ -49,7 +49,7 @@ class Comparison:
 
     @property
     def identity(self) -> object:
-        """Differs whenever a rehearsal would compare something else."""
+        """A value that changes whenever the old files, the new files or the expected HTTP answers do."""
         return self.standing.hash, self.plan.target.hash, self.plan.expected
 
 
@@ -109,7 +109,7 @@ class Prober:
         return Comparison(plan, standing, old, new, tuple(changed), loss)
 
     def _newly_routed(self, old: Mapping[str, SavedTarget], new: Mapping[str, SavedTarget]) -> set[str]:
-        """Return the names of the targets that begin to get requests with the plan."""
+        """Return the names of the probe targets, such as upstreams, that newly get requests."""
         return probes.newly_routed(_bare(old), _bare(new), self.state.record().proven_targets)
 
     def needs_turn(self, comparison: Comparison) -> bool:
@@ -165,14 +165,22 @@ class Prober:
         return decision.warnings_for(self.resource)
 
     def _wait_unless_forced(self, comparison: Comparison, obstacles: Sequence[Probe]) -> None:
-        """Raise ProbeError, unless an operator has forced the change on the host's group."""
+        """Raise ProbeError for the failed probes, ``obstacles``, so that the change waits.
+
+        If an operator has forced the change for the host's group, it returns instead, and tells the health
+        check not to compare the web server's answers before and after the reload.
+        """
         error = self._wait(comparison, obstacles)
         if self.gate is None or not self.gate.is_forced(self.resource, error.targets):
             raise error
         rehearser.note_change(self.resource, comparison.plan, is_waived=True)
 
     def _rehearse(self, plan: Plan) -> probes.Decision:
-        """Return a loss of visitors as an obstacle, and the report as warnings."""
+        """Rehearse the plan, and return the outcome in the form of a probe's decision.
+
+        A refusal, as for a URL that would stop working, becomes a failed probe. The lines of the rehearsal's
+        report become warnings.
+        """
         if not self._compares:
             return probes.Decision((), ())
         report = rehearser.Rehearser(

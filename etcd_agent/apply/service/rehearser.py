@@ -28,7 +28,11 @@ logger = logging.getLogger(__name__)
 
 
 def note_change(resource: Resource, plan: Plan, plugins: PluginSet | None = None, *, is_waived: bool) -> None:
-    """Tell the health check of whole files about the next plan. The ``plugins`` describe its sites."""
+    """Tell the health check that compares a web server's answers which files the plan is about to change.
+
+    This concerns only resources that copy whole files from keys. The ``plugins`` describe the server's sites
+    with the new files. With ``is_waived``, the answers are not compared for this change.
+    """
     if resource.has_whole_files:
         changed, removed = set(map(os.path.realpath, plan.changed)), _deleted(plan)
         new = {each.dest: each.after for each in plan.actions}
@@ -39,9 +43,10 @@ def note_change(resource: Resource, plan: Plan, plugins: PluginSet | None = None
 
 
 def _deleted(plan: Plan, secret: Collection[str] = ()) -> set[str]:
-    """Return the real paths of the removed files, except those whose content goes to a new file.
+    """Return the real paths of the files that the plan deletes, leaving out those that it only renames.
 
-    A ``secret`` file is not compared, because the result would confirm a guess of its content.
+    A file counts as renamed if a new file has the same content. A path in ``secret`` never does, because the
+    result would confirm a guess of its content.
     """
     created = {each.after.content for each in plan.actions if each.after and not each.before}
     removed = {each.dest: each.before.content for each in plan.actions if each.before and not each.after}
@@ -53,7 +58,7 @@ def _deleted(plan: Plan, secret: Collection[str] = ()) -> set[str]:
 
 
 def is_first_or_return(state: StateFolder, plan: Plan) -> bool:
-    """Whether the plan brings the host's first files, or files that it has accepted before."""
+    """Whether the plan writes the resource's first files on this host, or ones that it has had before."""
     if state.manifest().current.hash in ("", plan.target.hash):
         return True
     return state.generations.has_hash(plan.target.hash)
@@ -70,7 +75,11 @@ class Rehearser:
     is_unreviewed: bool
 
     def report(self, plan: Plan) -> Report:
-        """Rehearse the plan, if it changes the files of a web server or their declared answers."""
+        """Rehearse the plan, and return the report on how the web server's answers would change.
+
+        The report is empty if no rehearsal is needed, as when no file changes or the host gets its first
+        files. If a rehearsal is not possible, the report says why.
+        """
         if not self.resource.has_whole_files:
             return Report()
         manifest = self.state.manifest()
@@ -120,7 +129,11 @@ class Rehearser:
         return rehearse(change, old, new, self.resource.check.timeout_s, url_of, text, advice)
 
     def _advice_on_edits(self, plan: Plan, unseen: Collection[str]) -> str:
-        """The old side of a rehearsal has the edits by hand, so a loss may be theirs. "" if there is none."""
+        """Return advice to commit or drop the manual edits that the plan overwrites; "" if there are none.
+
+        A rehearsal's old files include those edits, so dropping them may be what makes an answer worse. Edits
+        of the files in ``unseen`` are ignored.
+        """
         edited = [each for each in plan.edited(self.state.manifest().on_disk) if each not in unseen]
         if not edited:
             return ""
@@ -142,7 +155,11 @@ def _contents(files: Files) -> dict[str, bytes]:
 
 
 def _with_stand_ins(present: Files, changes: Files, secret: Collection[str]) -> Files:
-    """Return what differs from the ``present`` files after the changes, and without the secrets."""
+    """Return the files that a rehearsal must replace to see ``present`` with ``changes`` applied, by path.
+
+    The files at the paths ``secret`` are always among them, with their secrets removed or replaced by
+    dummies.
+    """
     from etcd_agent.rehearsal.stand_ins import without_secrets  # `cryptography` takes 9 MiB.
 
     files: Mapping[str, FileState | None] = {**present, **changes}
@@ -152,6 +169,10 @@ def _with_stand_ins(present: Files, changes: Files, secret: Collection[str]) -> 
 
 
 def _public_url(public: bytes | None, request: Request) -> str:
-    """Return the URL, with a pattern in the place of a path that may come from a secret file."""
+    """Return the request's URL for a report, with "/*" in the place of its path if that may be a secret.
+
+    The path is shown if it is "/" or occurs in ``public``, the text of the files that are not secret. Pass
+    None to show every path.
+    """
     is_public = public is None or request.path == "/" or unquote_to_bytes(request.path) in public
     return request.url if is_public else f"{request.origin}/*"
