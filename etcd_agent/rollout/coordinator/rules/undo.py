@@ -112,9 +112,9 @@ def _stop_undone(
     stops.stop_failed(
         decision, [each for each in decision.stored.failures.values() if not each.old_files_fail]
     )
-    if not any(
-        part.rollout == progress.number for part in decision.log.holds
-    ):  # Another resource has failed.
+    # If another resource has failed, or a rollback names no write, nothing is stopped yet.
+    is_unexplained = request.to is not None or bool(decision.stored.failures)
+    if is_unexplained and not any(part.rollout == progress.number for part in decision.log.holds):
         revisions = {write.revision for write in own}
         stops.stop(
             decision, [it for it in decision.log.pending if it.revision in revisions], HeldPart(cause=cause)
