@@ -101,7 +101,7 @@ def has_records(client: Client, paths: Paths) -> bool:
 def check_group_exists(client: Client, paths: Paths, report_prefix: str) -> None:
     """Raise NotApplicable if neither records nor reports show that a host has ever joined the group."""
     try:
-        if has_records(client, paths):
+        if has_records(client, paths) or client.get(paths.halt):  # A host can halt it before its first start.
             return
         groups = {host.group for host in read_hosts(client, report_prefix)}
     except PermissionDenied:  # A user may be allowed to halt a group, and to read nothing.

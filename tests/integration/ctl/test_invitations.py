@@ -353,7 +353,8 @@ def test_an_invited_group_checks_counts_and_undoes_changes(admin, tmp_path, monk
 
 
 def test_resume_a_new_policy_and_a_revert_name_a_colleagues_change(admin, tmp_path, monkeypatch):
-    before = json.loads(admin("put /app/value old -w json").stdout)["header"]["revision"]
+    # The tests share a store, in which another group has undone the value "old".
+    before = json.loads(admin("put /app/value older -w json").stdout)["header"]["revision"]
     with AgentFleet(tmp_path, 2, []) as fleet:
         for name in fleet.names:
             path, folder = fleet.config(name), fleet.folder / name

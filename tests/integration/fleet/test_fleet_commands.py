@@ -138,14 +138,13 @@ def test_rollout(client: Client, config: Path) -> None:
     status = run(config, "rollout", "status", "web")
     assert status.returncode == 6
     assert "state    HALTED: halted by " in status.stdout and ": freeze, " in status.stdout
-    other = run(config, "rollout", "status", "db")
-    assert other.returncode == 0 and "no host has ever joined group db" in other.stderr
     for words in (
         "halt wbe",
         "resume wbe",
         "resume wbe --retry",
         "promote wbe",
         "undo wbe",
+        "status wbe",
         "status wbe --wait",
     ):
         mistyped = run(config, "rollout", *words.split())
