@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from pathlib import Path
 
 from etcd_agent.model.settings import Credentials
@@ -17,11 +18,16 @@ def expiries(credentials: Credentials) -> dict[str, int]:
     return found
 
 
-def _expiries_in(path: str) -> list[int]:
+def _expiries_in(path: str) -> tuple[int, ...]:
+    try:
+        return _expiries_of(Path(path).read_bytes())
+    except (OSError, ValueError):
+        return ()  # The client reports a file that cannot be used.
+
+
+@lru_cache(maxsize=4)
+def _expiries_of(content: bytes) -> tuple[int, ...]:
+    """Return when each certificate of a PEM file expires. It is cached, because each report asks for it."""
     from etcd_client.certificates import fields  # A slow import, needed only for TLS.
 
-    try:
-        certificates = fields.readable(fields.blocks_of(Path(path).read_bytes()))
-        return [int(certificate.not_after.timestamp()) for certificate in certificates]
-    except (OSError, ValueError):
-        return []  # The client reports a file that cannot be used.
+    return tuple(int(each.not_after.timestamp()) for each in fields.readable(fields.blocks_of(content)))
