@@ -70,8 +70,8 @@ class Refusals:
     ) -> Iterator[tuple[HeldPart, AgentError]]:
         """Find by bisection which of the ``suspects`` fail a dry run, and yield each with its error.
 
-        The suspects are known to fail together with ``error``. ``untested`` has the writes to leave out of
-        the dry runs. Writes that pass are removed from that list, so the later dry runs include them.
+        A dry run with all suspects has failed with ``error``. ``untested`` has the writes to leave out of the
+        dry runs, at first including the suspects. Those that pass are removed from it.
         """
         if len({tuple(part.keys) for part in suspects}) == 1:
             yield from ((part, error) for part in suspects)

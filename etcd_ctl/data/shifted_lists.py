@@ -124,8 +124,8 @@ class _List:
         """A map from each position in the list to the names of the fields that its item had at
         the last apply.
 
-        The record of that apply has only hashes of keys. So the names are found by trying those that now
-        occur in the store or in the files.
+        The record of that apply has only the hashes of the store keys that it wrote. So this hashes each
+        field name that now occurs in the store or in the files, and looks for that hash in the record.
         """
         known: defaultdict[int, set[bytes]] = defaultdict(set)
         for at, item in (*self.stored.items(), *self.new.items()):

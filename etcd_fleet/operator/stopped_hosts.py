@@ -29,7 +29,7 @@ def doubt_about_stopped(hosts: Collection[str]) -> Doubt:
     """Return the message that these hosts lack a change and have no running agent, as a reason why `--wait`
     cannot report success.
 
-    It comes with a short grace period, in case the agents are just restarting.
+    The result also says how long `--wait` keeps polling before it fails, in case the agents are restarting.
     """
     names = sorted(hosts)
     listed = first_of(names)

@@ -145,7 +145,9 @@ class Paths:
         return self.key("log", resource)
 
     def base(self, resource: str, root: str) -> str:
-        """Return the store key that lists the keys of the subtree ``root`` before the logged writes."""
+        """Return the name of the record that says which keys the subtree ``root`` had, before the oldest
+        write that the coordinator's log of the resource still lists.
+        """
         return self.key("base", resource, root)
 
     def settings(self, resource: str) -> str:

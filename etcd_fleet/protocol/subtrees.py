@@ -142,8 +142,8 @@ def staged_despite_lease(key: str) -> str:
 
 @lru_cache(maxsize=1 << 14)
 def is_urgent_if_leased(key: str, patterns: tuple[str, ...]) -> bool:
-    """Whether ``key`` is urgent when it has a lease: the patterns include ``LEASED``, and no exception for
-    it.
+    """Whether ``key`` is urgent when it has a lease: the patterns make all leased keys urgent (``LEASED``),
+    and none of them exempts this key.
     """
     return LEASED in patterns and staged_despite_lease(key) not in patterns
 
