@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from etcd_agent.store.keyspace import View
     from etcd_agent.systemd import units
     from etcd_agent.templates.reads import follows_keys as follows_keys
-    from etcd_fleet.protocol.records import PartPattern
+    from etcd_fleet.protocol.changes import PartPattern
 
     rehearsing = for_plugins
 

@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Self
 from etcd_common.display import printable as printable
 
 if TYPE_CHECKING:
-    from etcd_fleet.protocol.records import HeldPart
+    from etcd_fleet.protocol.changes import HeldPart
 
 FILES_STAY = 6
 """The exit status in place of 5 if the reload or the health check has failed, and nothing was rolled back."""

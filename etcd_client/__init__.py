@@ -42,19 +42,6 @@ from etcd_client.errors import (
     Unreachable,
     Unsupported,
 )
-from etcd_client.types import (
-    DeleteResult,
-    Event,
-    EventKind,
-    KeyValue,
-    LeaseInfo,
-    Member,
-    PutResult,
-    RangeResult,
-    Status,
-    TxnResult,
-    WatchBatch,
-)
 
 if TYPE_CHECKING:
     from etcd_client import compare, ops, registry
@@ -69,6 +56,19 @@ if TYPE_CHECKING:
     from etcd_client.recipes.lock import Lock
     from etcd_client.recipes.queue import Queue
     from etcd_client.recipes.transaction import Transaction
+    from etcd_client.types import (
+        DeleteResult,
+        Event,
+        EventKind,
+        KeyValue,
+        LeaseInfo,
+        Member,
+        PutResult,
+        RangeResult,
+        Status,
+        TxnResult,
+        WatchBatch,
+    )
     from etcd_client.watch import Watch
 
 __all__ = [
@@ -133,9 +133,11 @@ __all__ = [
     "registry",
 ]
 
-# What not every program needs is imported when it is first named. Some need only the errors and the types.
+# What not every program needs is imported when it is first named. Some need only the errors.
 _LATER = {
-    **dict.fromkeys(("compare", "follow", "lease", "live", "ops", "registry", "watch"), ""),
+    **dict.fromkeys(("compare", "follow", "lease", "live", "ops", "registry", "types", "watch"), ""),
+    **dict.fromkeys(("DeleteResult", "PutResult", "RangeResult", "TxnResult", "WatchBatch"), "types"),
+    **dict.fromkeys(("Event", "EventKind", "KeyValue", "LeaseInfo", "Member", "Status"), "types"),
     "Client": "client",
     "Srv": "connection.srv",
     "Transport": "connection.transport",

@@ -19,7 +19,7 @@ from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.version import HostVersion
 from etcd_agent.store.keyspace import View
-from etcd_fleet.protocol.records import PartPattern
+from etcd_fleet.protocol.changes import PartPattern
 from etcd_fleet.protocol.subtrees import split_urgent
 
 logger = logging.getLogger(__name__)

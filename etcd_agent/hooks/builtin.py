@@ -23,7 +23,7 @@ from etcd_agent.model.service import Activity, FailedCheck, Owed, ServiceState, 
 from etcd_agent.model.settings import Command, Resource
 from etcd_agent.process import commands, daemons, old_workers, procfs, workers
 from etcd_agent.systemd import units
-from etcd_fleet.protocol.records import PartPattern
+from etcd_fleet.protocol.changes import PartPattern
 
 logger = logging.getLogger("etcd_agent.event")
 

@@ -29,7 +29,7 @@ from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Resource
 from etcd_agent.rehearsal.sites import Sites
 from etcd_agent.store.keyspace import View
-from etcd_fleet.protocol.records import PartPattern
+from etcd_fleet.protocol.changes import PartPattern
 
 PROJECT = "etcd_py_agent"
 HOOK_API = "1.3"

@@ -10,9 +10,9 @@ from etcd_agent.errors import AgentError
 from etcd_agent.model.results import PassOutcome, Snapshot
 from etcd_agent.model.settings import Resource
 from etcd_agent.model.version import HostVersion
+from etcd_fleet.protocol.changes import HeldPart
 from etcd_fleet.protocol.codes import ApplyKind as ApplyKind
 from etcd_fleet.protocol.codes import WaitNotice
-from etcd_fleet.protocol.records import HeldPart
 
 PassResult = PassOutcome | AgentError
 

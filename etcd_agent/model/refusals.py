@@ -11,8 +11,9 @@ from etcd_agent.errors import AgentError, CheckError, ProbeError, RenderError, S
 from etcd_agent.model.results import State
 from etcd_fleet.protocol import bundles
 from etcd_fleet.protocol.bundles import Keys, Log
+from etcd_fleet.protocol.changes import HeldPart
 from etcd_fleet.protocol.holds import keys_of, without_keys
-from etcd_fleet.protocol.records import TEMPLATES, HeldPart
+from etcd_fleet.protocol.records import TEMPLATES
 
 # Not the guards: they judge all keys together, and a loss of keys would pass them part by part.
 _OF_PARTS = (RenderError, SchemaError, CheckError, ProbeError)

@@ -16,11 +16,11 @@ from typing import Any
 from etcd_agent.errors import SEE_THE_LOG, Message, public_part
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.protection import Protection
+from etcd_fleet.protocol.changes import HeldPart
 from etcd_fleet.protocol.codes import State as State
 from etcd_fleet.protocol.codes import WaitReason
 from etcd_fleet.protocol.entries import Entry as Entry
 from etcd_fleet.protocol.entries import in_subtree
-from etcd_fleet.protocol.records import HeldPart
 from etcd_fleet.protocol.reports import HeldReport
 
 

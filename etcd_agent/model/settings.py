@@ -16,10 +16,10 @@ from typing import Any
 
 from etcd_agent.model.secrecy import Secrecy
 from etcd_client.internal_keys import AGENTS
+from etcd_fleet.protocol.changes import PartPattern
 from etcd_fleet.protocol.entries import tops_of
 from etcd_fleet.protocol.policy import Rollout as Rollout
 from etcd_fleet.protocol.policy import Wave as Wave
-from etcd_fleet.protocol.records import PartPattern
 
 Command = tuple[str, ...] | str
 COPY = "copy:"

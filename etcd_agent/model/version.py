@@ -17,6 +17,7 @@ from etcd_agent.model.definitions import (
 )
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource, minimal_ranges
+from etcd_fleet.protocol.changes import PartPattern
 from etcd_fleet.protocol.entries import (
     Entries,
     Revisions,
@@ -27,7 +28,7 @@ from etcd_fleet.protocol.entries import (
     with_keys_from,
 )
 from etcd_fleet.protocol.parts import single_part
-from etcd_fleet.protocol.records import PartPattern, Version
+from etcd_fleet.protocol.records import Version
 from etcd_fleet.protocol.subtrees import (
     LEASED,
     KeySubtree,

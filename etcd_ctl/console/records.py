@@ -9,10 +9,10 @@ from etcd_client import KeyValue, ops
 from etcd_client.types import to_bytes
 from etcd_ctl.console.asking import Document, Question
 from etcd_fleet.operator.groups import groups_in
+from etcd_fleet.protocol.changes import Change
 from etcd_fleet.protocol.parts import OTHER_KEYS, SINGLE_PART
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Change
 from etcd_fleet.protocol.reports import HostReports, hosts_of
 from etcd_fleet.protocol.wording import Wording
 from etcd_fleet.state.authors import find_writes

@@ -24,9 +24,9 @@ from etcd_fleet.operator.restore_keys import (
 )
 from etcd_fleet.operator.review import undone_rollouts
 from etcd_fleet.operator.undo import plan_undo
+from etcd_fleet.protocol.changes import Change
 from etcd_fleet.protocol.entries import key_text, keys_with_other_values, values_of
 from etcd_fleet.protocol.progress import merge_changes
-from etcd_fleet.protocol.records import Change
 from etcd_fleet.state.group import Group
 
 

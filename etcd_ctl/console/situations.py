@@ -10,9 +10,9 @@ from etcd_fleet.operator.held import advice_about, command_for
 from etcd_fleet.operator.problems import still_running
 from etcd_fleet.operator.status import all_held, rollouts_of
 from etcd_fleet.protocol.advice import retry_alone
+from etcd_fleet.protocol.changes import Change, HeldPart
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, State
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Change, HeldPart
 from etcd_fleet.protocol.reports import HostReports, ResourceReport, held_of, is_only_held
 from etcd_fleet.state.group import Group
 

@@ -12,8 +12,9 @@ from etcd_common.display.streams import echo
 from etcd_common.overrides import TRAILER, Override
 from etcd_ctl.commandline import REJECTED, Failure
 from etcd_fleet.operator.retries import StoppedWrite, stopped_writes
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.protocol.entries import in_subtree, key_text
-from etcd_fleet.protocol.records import MOST_NAMES, TEMPLATES
+from etcd_fleet.protocol.records import TEMPLATES
 
 if TYPE_CHECKING:
     from etcd_ctl.fleet.options import Delivery

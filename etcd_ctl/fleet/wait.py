@@ -30,7 +30,7 @@ from etcd_fleet.operator.reach import FileHashes, Reach, file_hashes
 from etcd_fleet.operator.stored_keys import Values, read_values
 from etcd_fleet.operator.waiting import Patience
 from etcd_fleet.protocol.advice import advice_for, takes_keys_back
-from etcd_fleet.protocol.records import MOST_NAMES
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.views.rollouts import change_line
 
 _STATUSES = {

@@ -9,7 +9,7 @@ from etcd_fleet.commands.reviewing import review
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.held import command_for, held_by, release
 from etcd_fleet.operator.status import all_held
-from etcd_fleet.protocol.records import Change
+from etcd_fleet.protocol.changes import Change
 from etcd_fleet.state.group import Group
 
 

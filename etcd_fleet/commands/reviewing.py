@@ -14,8 +14,8 @@ from etcd_fleet.commands.caller import Caller
 from etcd_fleet.operator.actions import check_is_latest
 from etcd_fleet.operator.errors import NotApplicable
 from etcd_fleet.operator.review import changes_of, other_authors
+from etcd_fleet.protocol.changes import Change
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Change
 from etcd_fleet.state.group import Group
 from etcd_fleet.views.rollouts import change_line
 

@@ -31,9 +31,9 @@ from etcd_fleet.operator.review import (
     undone_rollouts,
 )
 from etcd_fleet.operator.undo import await_first_host, plan_undo, request_undo
+from etcd_fleet.protocol.changes import Change
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Change
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.undo_scope import UndoTargets, is_followed, undoable_rollouts
 from etcd_fleet.views.rollouts import change_line

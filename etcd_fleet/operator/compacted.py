@@ -9,7 +9,7 @@ from etcd_fleet.operator.errors import KeysNotRestored
 from etcd_fleet.operator.held import advice_about
 from etcd_fleet.operator.restore_keys import logged, way_back
 from etcd_fleet.protocol.advice import is_revert, takes_keys_back, write_anew
-from etcd_fleet.protocol.records import Change
+from etcd_fleet.protocol.changes import Change
 from etcd_fleet.state.group import Group
 
 

@@ -13,12 +13,13 @@ from etcd_fleet.operator.problems import reported_problems
 from etcd_fleet.operator.reach import without_other_holds
 from etcd_fleet.operator.status import Reports, all_held, has_stable_bundle, rollouts_of
 from etcd_fleet.operator.stored_keys import StoredKeys
+from etcd_fleet.protocol.changes import HeldPart
 from etcd_fleet.protocol.codes import ApplyKind, HostState, Reason, RolloutPhase, State
 from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part
 from etcd_fleet.protocol.policy import Rollout
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import HeldPart, HostStatus
+from etcd_fleet.protocol.records import HostStatus
 from etcd_fleet.protocol.reports import ResourceReport, has_applied, held_of
 from etcd_fleet.protocol.subtrees import any_overlap
 from etcd_fleet.state.group import Group, ResourceState

@@ -36,11 +36,11 @@ from etcd_fleet.operator.stopped_hosts import StoppedHosts, doubt_about_stopped,
 from etcd_fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys, read_entries, read_values
 from etcd_fleet.operator.waiting import Patience
 from etcd_fleet.protocol.advice import advice_for
+from etcd_fleet.protocol.changes import MOST_NAMES, Change
 from etcd_fleet.protocol.codes import Reason, RolloutPhase
 from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES, Change
 from etcd_fleet.protocol.reports import (
     HostReports,
     ResourceReport,

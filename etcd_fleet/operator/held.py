@@ -13,9 +13,10 @@ from etcd_fleet.operator.errors import needing
 from etcd_fleet.operator.restore_keys import logged, way_back
 from etcd_fleet.operator.status import rollout_behind_halt
 from etcd_fleet.protocol.advice import DEPLOY_TEMPLATES, retry_alone, revert, revert_key, write_anew
+from etcd_fleet.protocol.changes import HeldPart
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Force, HeldPart, RolloutRequest
+from etcd_fleet.protocol.records import Force, RolloutRequest
 from etcd_fleet.state.group import Group
 
 

@@ -9,9 +9,10 @@ from dataclasses import dataclass, replace
 from etcd_fleet.operator.held import advice_about, command_for
 from etcd_fleet.operator.status import all_held
 from etcd_fleet.protocol.advice import advice_for, retry_alone
+from etcd_fleet.protocol.changes import HeldPart, first_of
 from etcd_fleet.protocol.codes import Reason, State
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import TEMPLATES, HeldPart, first_of
+from etcd_fleet.protocol.records import TEMPLATES
 from etcd_fleet.protocol.reports import HeldOnHosts
 from etcd_fleet.state.group import Group
 

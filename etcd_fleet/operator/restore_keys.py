@@ -13,6 +13,7 @@ from etcd_client.changeset import KeyChange
 from etcd_client.types import to_bytes
 from etcd_fleet.operator.errors import KeysNotRestored, needing
 from etcd_fleet.operator.stored_keys import read_entries
+from etcd_fleet.protocol.changes import MOST_NAMES, Change
 from etcd_fleet.protocol.entries import (
     Entries,
     Entry,
@@ -23,7 +24,6 @@ from etcd_fleet.protocol.entries import (
 )
 from etcd_fleet.protocol.group_log import Write
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES, Change
 from etcd_fleet.state.group import Group, ResourceState
 from etcd_fleet.state.undo_scope import UndoTargets, is_undoable, rollouts_after, undoable_rollouts
 from etcd_fleet.state.values import ValueStore

@@ -12,10 +12,11 @@ from etcd_client import Client, PermissionDenied
 from etcd_fleet.operator.queries import with_authors
 from etcd_fleet.operator.restore_keys import find_puts, revisions_before, writes_after
 from etcd_fleet.operator.stored_keys import read_entries
+from etcd_fleet.protocol.changes import MOST_NAMES, Change
 from etcd_fleet.protocol.codes import RolloutResult
 from etcd_fleet.protocol.entries import keys_with_other_values
 from etcd_fleet.protocol.progress import Progress, merge_changes
-from etcd_fleet.protocol.records import MOST_NAMES, REVERT_NOTE, Change
+from etcd_fleet.protocol.records import REVERT_NOTE
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.undo_scope import UndoTargets, undoable_rollouts
 

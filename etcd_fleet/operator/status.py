@@ -12,10 +12,11 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from etcd_fleet.operator.stored_keys import StoredKeys
+from etcd_fleet.protocol.changes import MOST_NAMES, HeldPart
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, State
 from etcd_fleet.protocol.group_log import Write, merged
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES, HeldPart, HostFailure
+from etcd_fleet.protocol.records import HostFailure
 from etcd_fleet.protocol.reports import HostReports, ResourceReport
 from etcd_fleet.protocol.template_names import text_hash
 from etcd_fleet.protocol.wording import Wording

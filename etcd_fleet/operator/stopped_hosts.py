@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable, Iterator
 from etcd_client import Client, PermissionDenied
 from etcd_fleet.operator.doubts import MOMENT_S, Doubt
 from etcd_fleet.operator.reach import without_other_holds
+from etcd_fleet.protocol.changes import first_of
 from etcd_fleet.protocol.entries import Entries, in_subtree, keys_with_other_values
-from etcd_fleet.protocol.records import first_of
 from etcd_fleet.protocol.reports import HostReports, ResourceReport, has_applied, is_of_v2, roots_read
 from etcd_fleet.state.values import read_subtrees
 

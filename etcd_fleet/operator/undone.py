@@ -23,8 +23,8 @@ from etcd_fleet.protocol.paths import Paths
 
 if TYPE_CHECKING:
     from etcd_fleet.operator.problems import Problem
+    from etcd_fleet.protocol.changes import HeldPart, PartPattern
     from etcd_fleet.protocol.progress import Progress
-    from etcd_fleet.protocol.records import HeldPart, PartPattern
 
 _MOST_REPORTS = 1000
 """Each put reads the reports, so a large fleet gives only a sample."""

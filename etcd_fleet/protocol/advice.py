@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from etcd_fleet.protocol.records import MOST_NAMES, HeldPart
+from etcd_fleet.protocol.changes import MOST_NAMES, HeldPart
 
 DEPLOY_TEMPLATES = "deploy the old or corrected templates"
 _REVERT = "etcd-pyctl revert"

@@ -11,10 +11,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, S
 from dataclasses import dataclass, replace
 from functools import cached_property
 
+from etcd_fleet.protocol.changes import Change, HeldPart
 from etcd_fleet.protocol.entries import Entries, keys_with_other_values, with_keys_from
 from etcd_fleet.protocol.holds import Holds, Patterns, independent, keys_of, linked, without_keys
 from etcd_fleet.protocol.parts import SINGLE_PART, keys_by_part, writes_of
-from etcd_fleet.protocol.records import TEMPLATES, Change, HeldPart
+from etcd_fleet.protocol.records import TEMPLATES
 
 
 @dataclass(frozen=True)

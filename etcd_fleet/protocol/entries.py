@@ -7,9 +7,10 @@ from binascii import b2a_base64
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from etcd_client import KeyValue
+if TYPE_CHECKING:
+    from etcd_client import KeyValue
 
 T = TypeVar("T")
 

@@ -16,10 +16,10 @@ from functools import cached_property, lru_cache
 from typing import Any, TypeVar
 
 from etcd_fleet.protocol.bundles import Keys, Log
+from etcd_fleet.protocol.changes import Change
 from etcd_fleet.protocol.codec import SparseRecord, dump, load
 from etcd_fleet.protocol.entries import Entry, Revisions, tops_of
 from etcd_fleet.protocol.holds import Holds, Patterns
-from etcd_fleet.protocol.records import Change
 from etcd_fleet.protocol.template_names import is_among
 
 T = TypeVar("T")

@@ -6,8 +6,8 @@ import hashlib
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
+from etcd_fleet.protocol.changes import Change, HeldPart, PartPattern
 from etcd_fleet.protocol.entries import Entry, Revisions
-from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
 Holds = tuple[HeldPart, ...]
 Patterns = tuple[PartPattern, ...]

@@ -12,9 +12,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
+from etcd_fleet.protocol.changes import MOST_NAMES, Change
 from etcd_fleet.protocol.codec import dump, load
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change
+from etcd_fleet.protocol.records import MOST_CHANGES
 
 _MOST_BYTES = 256 << 10
 """A longer list is not stored, so that it cannot exceed the size of a request."""

@@ -8,8 +8,8 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from glob import escape
 
+from etcd_fleet.protocol.changes import Change, HeldPart, PartPattern
 from etcd_fleet.protocol.entries import Entries
-from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 
 SINGLE_PART = "a write"
 """The name of the only part of a resource. Texts then speak of the write, as in "a write is held"."""

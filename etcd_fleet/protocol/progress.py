@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
+from etcd_fleet.protocol.changes import MOST_NAMES, Change, HeldPart
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult
-from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart
+from etcd_fleet.protocol.records import MOST_CHANGES
 from etcd_fleet.protocol.subtrees import overlap
 
 

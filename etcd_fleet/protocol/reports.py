@@ -29,14 +29,16 @@ import json
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import unquote
 
-from etcd_client import KeyValue
+from etcd_fleet.protocol.changes import Change, HeldPart, PartPattern
 from etcd_fleet.protocol.codec import load, parse_object
 from etcd_fleet.protocol.codes import State
 from etcd_fleet.protocol.entries import in_subtree
-from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
+
+if TYPE_CHECKING:
+    from etcd_client import KeyValue
 
 BY_HAND = "by hand: "
 """The label of a warning about an overwritten edit, or about a file without a key."""

@@ -10,8 +10,9 @@ from functools import cache, partial
 from etcd_client import Client, Compacted, EtcdError, PermissionDenied, changelog
 from etcd_client.admin.permissions import Span
 from etcd_client.types import to_bytes
+from etcd_fleet.protocol.changes import Change
 from etcd_fleet.protocol.entries import key_text
-from etcd_fleet.protocol.records import Change, KeyAt
+from etcd_fleet.protocol.records import KeyAt
 
 _KEYS_PER_REQUEST = 200
 

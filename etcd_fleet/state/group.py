@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from urllib.parse import unquote
 
 from etcd_client import KeyValue
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.group_log import Base, GroupLog, unpack
 from etcd_fleet.protocol.group_policy import GroupPolicy
@@ -18,7 +19,6 @@ from etcd_fleet.protocol.parts import HeldParts
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.protocol.records import (
-    MOST_NAMES,
     PROTOCOL,
     Exposure,
     Halt,

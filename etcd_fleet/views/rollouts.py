@@ -15,10 +15,11 @@ from etcd_fleet.operator.old_agents import command_to_go_on
 from etcd_fleet.operator.problems import Problem, problems_of, problems_on, rollout_problems
 from etcd_fleet.operator.status import GroupView, all_held, hosts_by_version
 from etcd_fleet.protocol.advice import advice_for
+from etcd_fleet.protocol.changes import MOST_NAMES, Change, HeldPart, first_of
 from etcd_fleet.protocol.codes import RolloutPhase
 from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, HeldPart, first_of
+from etcd_fleet.protocol.records import MOST_CHANGES
 from etcd_fleet.protocol.reports import held_in
 from etcd_fleet.views.hosts import age, fleet_document, summary, table
 

@@ -14,7 +14,7 @@ from etcd_client.internal_keys import RETRIES
 from etcd_fleet.operator import held
 from etcd_fleet.operator.doubts import find_doubts
 from etcd_fleet.operator.status import view_of
-from etcd_fleet.protocol.records import PartPattern
+from etcd_fleet.protocol.changes import PartPattern
 from etcd_fleet.views.rollouts import group_lines
 from tests.properties.fleet_host import TTL_S
 from tests.properties.fleet_programs import Programs

@@ -14,7 +14,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Entry, Problem, Snapshot
 from etcd_agent.model.settings import Health, Resource, Template
-from etcd_fleet.protocol.records import PartPattern
+from etcd_fleet.protocol.changes import PartPattern
 from tests.properties.agent_world import MemoryFiles, configuration
 from tests.properties.stops_oracle import StopsOracle, is_kind
 

@@ -89,6 +89,7 @@ def test_the_help_loads_no_configuration_and_status_no_store(tmp_path) -> None:
     of_status = imported(RUN.format(module=agent, arguments=["--config", str(path), "status"]))
     assert "etcd_agent.config.agent_file" in of_status
     assert not of_status & {"etcd_agent.store", "etcd_client.client", "etcd_client.connection.session"}
+    assert not of_status & {"etcd_client.types", "etcd_fleet.protocol.records"}
 
 
 def test_asking_the_running_agent_loads_no_server() -> None:

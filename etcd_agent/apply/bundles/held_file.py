@@ -9,10 +9,10 @@ from dataclasses import dataclass, field, replace
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.errors import FilesError
 from etcd_fleet.protocol.bundles import Log
+from etcd_fleet.protocol.changes import Change, HeldPart
 from etcd_fleet.protocol.codec import SparseRecord, dump, load
 from etcd_fleet.protocol.holds import keys_of, linked
 from etcd_fleet.protocol.progress import merge_changes
-from etcd_fleet.protocol.records import Change, HeldPart
 
 
 @dataclass(frozen=True, slots=True)

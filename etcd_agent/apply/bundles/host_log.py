@@ -18,10 +18,11 @@ from etcd_agent.model.version import HostVersion
 from etcd_agent.store.public_errors import public_error
 from etcd_fleet.protocol import bundles
 from etcd_fleet.protocol.bundles import Keys, Log
+from etcd_fleet.protocol.changes import Change, HeldPart
 from etcd_fleet.protocol.entries import Entries, Entry, keys_with_other_values, with_keys_from
 from etcd_fleet.protocol.holds import Holds, digest_of, keys_of, linked, without_keys
 from etcd_fleet.protocol.parts import part_checked_by, single_part
-from etcd_fleet.protocol.records import TEMPLATES, Change, HeldPart, KeyAt
+from etcd_fleet.protocol.records import TEMPLATES, KeyAt
 from etcd_fleet.protocol.subtrees import within
 
 FindWrites = Callable[[Collection[KeyAt]], Mapping[KeyAt, Change]]

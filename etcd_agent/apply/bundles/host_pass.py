@@ -15,8 +15,8 @@ from etcd_agent.model.refusals import Refusals
 from etcd_agent.model.results import HELD, ROLLED_BACK, UNCHANGED, WRITTEN, PassOutcome
 from etcd_agent.model.version import HostVersion
 from etcd_fleet.protocol import bundles
+from etcd_fleet.protocol.changes import HeldPart
 from etcd_fleet.protocol.holds import Holds
-from etcd_fleet.protocol.records import HeldPart
 
 
 class Results(NamedTuple):

@@ -16,13 +16,14 @@ from etcd_agent.rollout.coordinator.reader import Readers
 from etcd_agent.rollout.coordinator.rules import abandonment, grants, guidance
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_client import Client
+from etcd_fleet.protocol.changes import Change, HeldPart
 from etcd_fleet.protocol.codec import load
 from etcd_fleet.protocol.entries import Entries, Entry, Revisions, differing_keys, newest_put, revisions_of
 from etcd_fleet.protocol.group_log import Base, GroupLog, Write, as_change
 from etcd_fleet.protocol.holds import Holds, keys_of, without_keys
 from etcd_fleet.protocol.parts import SINGLE_PART
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import PROTOCOL, TEMPLATES, Change, HeldPart
+from etcd_fleet.protocol.records import PROTOCOL, TEMPLATES
 from etcd_fleet.protocol.subtrees import by_root, root_of, subtree_of, with_roots_of, within
 from etcd_fleet.protocol.template_names import shaping_name
 from etcd_fleet.state.group import Group

@@ -17,10 +17,11 @@ from etcd_agent.rollout.host.outcomes import failure_text
 from etcd_agent.rollout.host.steps import StepRunner
 from etcd_fleet.protocol import bundles
 from etcd_fleet.protocol.bundles import Keys, Log
+from etcd_fleet.protocol.changes import Change, HeldPart
 from etcd_fleet.protocol.codes import ApplyKind, State
 from etcd_fleet.protocol.group_log import Write
 from etcd_fleet.protocol.holds import Holds, linked
-from etcd_fleet.protocol.records import TEMPLATES, Change, HeldPart
+from etcd_fleet.protocol.records import TEMPLATES
 
 _REFUSED = (State.FAILED, State.WAITING_PROBE)
 _MOST_WRITES = 5

@@ -25,20 +25,12 @@ from etcd_agent.rollout.host.outcomes import (
     is_healthy,
     names_in,
 )
+from etcd_fleet.protocol.changes import Change
 from etcd_fleet.protocol.codes import ApplyKind, GrantVerdict, HostState
 from etcd_fleet.protocol.entries import Revisions, in_subtree, revisions_of, values_of
 from etcd_fleet.protocol.holds import Holds
 from etcd_fleet.protocol.parts import OTHER_KEYS, keys_by_part, part_checked_by
-from etcd_fleet.protocol.records import (
-    Change,
-    Exposure,
-    Grant,
-    Guidance,
-    HostFailure,
-    HostStatus,
-    Refusal,
-    Version,
-)
+from etcd_fleet.protocol.records import Exposure, Grant, Guidance, HostFailure, HostStatus, Refusal, Version
 from etcd_fleet.protocol.template_names import shaping_name
 
 _MOST_HIDDEN = 1000

@@ -16,10 +16,11 @@ from etcd_agent.rollout.host.outcomes import failure_text, has_kind, is_refusal,
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.steps import StepRunner
 from etcd_fleet.protocol import bundles
+from etcd_fleet.protocol.changes import MOST_NAMES, Change
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import Entries
 from etcd_fleet.protocol.holds import Holds, keys_of, without_keys
-from etcd_fleet.protocol.records import MOST_NAMES, Change, Guidance, HostStatus
+from etcd_fleet.protocol.records import Guidance, HostStatus
 from etcd_fleet.protocol.subtrees import within
 
 _AT_REST = (HostState.DONE, HostState.REFUSED)

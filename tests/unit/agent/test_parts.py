@@ -17,9 +17,9 @@ from etcd_agent.model.settings import Retry, Template
 from etcd_ctl.cluster import examination, findings
 from etcd_ctl.cluster.observed import Cluster
 from etcd_fleet.protocol.bundles import wanted_with_write
+from etcd_fleet.protocol.changes import Change, HeldPart, PartPattern
 from etcd_fleet.protocol.entries import Entry
 from etcd_fleet.protocol.parts import OTHER_KEYS, part_of
-from etcd_fleet.protocol.records import Change, HeldPart, PartPattern
 from etcd_fleet.protocol.reports import HostReports, held_in, held_of
 from etcd_fleet.views.hosts import held_lines, rows
 from tests.plugin_support import plugin_module, resource_of

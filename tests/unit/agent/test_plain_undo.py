@@ -3,10 +3,10 @@
 import pytest
 
 from etcd_fleet.operator.review import is_plainly_meant
+from etcd_fleet.protocol.changes import Change
 from etcd_fleet.protocol.codes import RolloutPhase, RolloutResult
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import Change
 from etcd_fleet.state.group import Group
 
 

@@ -11,7 +11,7 @@ from etcd_fleet.operator.held import advice_about
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.operator.waiting import GroupObserver
-from etcd_fleet.protocol.records import Change, HeldPart
+from etcd_fleet.protocol.changes import Change, HeldPart
 from etcd_fleet.state.group import Group
 from tests.properties.fleet_host import PATHS
 from tests.unit.agent.test_rollout_rules import group, having

@@ -9,8 +9,9 @@ import pytest
 from etcd_client import ops
 from etcd_fleet.operator.queries import read_history
 from etcd_fleet.protocol import key_lists
+from etcd_fleet.protocol.changes import MOST_NAMES, Change
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change
+from etcd_fleet.protocol.records import MOST_CHANGES
 from etcd_fleet.state.batches import batches
 from tests.properties.fleet_host import PATHS
 from tests.properties.fleet_team import Team

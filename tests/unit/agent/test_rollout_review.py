@@ -16,8 +16,9 @@ from etcd_fleet.operator.review import may_revert, objection_to_undo
 from etcd_fleet.operator.status import template_remarks
 from etcd_fleet.operator.undo import plan_undo
 from etcd_fleet.operator.waiting import Patience
+from etcd_fleet.protocol.changes import Change
 from etcd_fleet.protocol.codec import dump
-from etcd_fleet.protocol.records import Change, Slot
+from etcd_fleet.protocol.records import Slot
 from etcd_fleet.protocol.reports import HostReports
 from tests.properties import fleet_host
 from tests.properties.fleet_host import PATHS

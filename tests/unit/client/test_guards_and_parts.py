@@ -3,8 +3,8 @@
 import pytest
 
 from etcd_client import changeset
+from etcd_fleet.protocol.changes import PartPattern
 from etcd_fleet.protocol.parts import part_of
-from etcd_fleet.protocol.records import PartPattern
 
 
 @pytest.mark.parametrize(

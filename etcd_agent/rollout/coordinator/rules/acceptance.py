@@ -8,9 +8,9 @@ from dataclasses import replace
 from etcd_agent.rollout.coordinator.rules import candidates, writes
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutResult
 from etcd_fleet.protocol.group_log import Write
-from etcd_fleet.protocol.records import MOST_NAMES
 
 
 def _visible(decision: Decision, members: Iterable[str], write: Write) -> set[str]:

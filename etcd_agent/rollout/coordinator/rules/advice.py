@@ -7,8 +7,8 @@ from dataclasses import replace
 from etcd_agent.rollout.coordinator.rules import late_failures
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_fleet.protocol.advice import retry_alone, revert, write_anew
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.protocol.codes import Reason
-from etcd_fleet.protocol.records import MOST_NAMES
 from etcd_fleet.state.group import with_holds
 
 _OF_FAILING_HOSTS = (Reason.HOST_REFUSES, Reason.SERVICE_FAILS, Reason.ROLLED_BACK, Reason.UNTESTED)

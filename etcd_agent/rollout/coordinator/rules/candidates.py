@@ -9,12 +9,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.protocol.codes import HostState, RolloutPhase, RolloutResult
 from etcd_fleet.protocol.group_log import Write, as_change
 from etcd_fleet.protocol.holds import keys_of, linked
 from etcd_fleet.protocol.parts import keys_by_part
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES
 from etcd_fleet.protocol.subtrees import by_root
 from etcd_fleet.protocol.template_names import text_hash
 

@@ -7,9 +7,10 @@ from dataclasses import replace
 from functools import partial
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.protocol.codes import HostState, Reason
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES, HostStatus
+from etcd_fleet.protocol.records import HostStatus
 
 
 def list_lagging_hosts(decision: Decision) -> None:

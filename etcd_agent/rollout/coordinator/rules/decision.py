@@ -10,13 +10,14 @@ from typing import Any
 from etcd_agent.rollout.coordinator.rules.canaries import AbsentCanary
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.waves import slots_of
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice
 from etcd_fleet.protocol.group_log import Base, GroupLog, merged, pack
 from etcd_fleet.protocol.holds import keys_of
 from etcd_fleet.protocol.key_lists import shortened
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES, Exposure, Grant, Guidance, HostFailure
+from etcd_fleet.protocol.records import Exposure, Grant, Guidance, HostFailure
 from etcd_fleet.state.group import Group
 
 _HISTORY = 50

@@ -11,9 +11,10 @@ from dataclasses import replace
 from etcd_agent.rollout.coordinator.rules import stops
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
+from etcd_fleet.protocol.changes import HeldPart
 from etcd_fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitNotice, WaitReason
 from etcd_fleet.protocol.group_log import merged
-from etcd_fleet.protocol.records import Halt, HeldPart, HostFailure, describe_rollback
+from etcd_fleet.protocol.records import Halt, HostFailure, describe_rollback
 
 _FAILS_ANYWAY = "fails with the old value too; the change is tried again when it works"
 

@@ -6,8 +6,9 @@ from itertools import islice
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.stops import testers
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.protocol.codes import ApplyKind, HostState
-from etcd_fleet.protocol.records import MOST_NAMES, Guidance
+from etcd_fleet.protocol.records import Guidance
 
 _BATCH_S = 90.0
 """Quiet members report each minute while a program writes. They are asked when it rests for this time."""

@@ -7,10 +7,11 @@ from dataclasses import replace
 from functools import cache, cached_property, partial
 
 from etcd_agent.rollout.coordinator.rules.settings import settings_in_force
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.protocol.codes import ApplyKind, HostState
 from etcd_fleet.protocol.entries import tops_of
 from etcd_fleet.protocol.group_log import GroupLog, Write
-from etcd_fleet.protocol.records import MOST_NAMES, Exposure
+from etcd_fleet.protocol.records import Exposure
 from etcd_fleet.protocol.subtrees import root_of
 from etcd_fleet.state.group import Group, ResourceState
 

@@ -11,10 +11,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.waves import size_of, slots_of
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.protocol.codec import dump
 from etcd_fleet.protocol.group_policy import DEFAULT_POLICY, SETTINGS, values_of
 from etcd_fleet.protocol.policy import EVERY_HOST, Rollout, Wave
-from etcd_fleet.protocol.records import MOST_NAMES, SettingsInForce
+from etcd_fleet.protocol.records import SettingsInForce
 from etcd_fleet.protocol.template_names import text_hash
 from etcd_fleet.state.group import Group
 

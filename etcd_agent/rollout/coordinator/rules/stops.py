@@ -11,12 +11,13 @@ from dataclasses import replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_fleet.protocol import bundles
+from etcd_fleet.protocol.changes import Change, HeldPart
 from etcd_fleet.protocol.codes import HostState, Reason, State
 from etcd_fleet.protocol.group_log import Write, as_change
 from etcd_fleet.protocol.holds import Holds, keys_of, without_keys
 from etcd_fleet.protocol.logins import OLD_IS_REFUSED
 from etcd_fleet.protocol.parts import SINGLE_PART
-from etcd_fleet.protocol.records import ON_FAILURE, TEMPLATES, Change, HeldPart, HostFailure, RolloutRequest
+from etcd_fleet.protocol.records import ON_FAILURE, TEMPLATES, HostFailure, RolloutRequest
 from etcd_fleet.protocol.subtrees import within
 
 _REFUSED = (Reason.PROBE_FAILS, Reason.HOST_REFUSES)

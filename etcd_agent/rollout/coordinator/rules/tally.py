@@ -7,10 +7,10 @@ from dataclasses import dataclass, field, replace
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
+from etcd_fleet.protocol.changes import MOST_NAMES
 from etcd_fleet.protocol.codes import HostState, RolloutPhase
 from etcd_fleet.protocol.policy import stages_of
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import MOST_NAMES
 from etcd_fleet.protocol.template_names import text_hash
 
 DEPLOYMENT_S = 60.0

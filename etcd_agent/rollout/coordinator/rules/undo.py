@@ -13,10 +13,11 @@ from dataclasses import replace
 from etcd_agent.rollout.coordinator.rules import candidates, stops
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_fleet.protocol.advice import DEPLOY_TEMPLATES
+from etcd_fleet.protocol.changes import HeldPart
 from etcd_fleet.protocol.codes import HostState, Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
 from etcd_fleet.protocol.group_log import Write
 from etcd_fleet.protocol.progress import Progress
-from etcd_fleet.protocol.records import HeldPart, RolloutRequest
+from etcd_fleet.protocol.records import RolloutRequest
 from etcd_fleet.state.undo_scope import undo_request, undo_targets
 
 # --- its beginning ---

@@ -18,8 +18,8 @@ from etcd_agent.model.blame import Verdict
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING, Entry, Snapshot
 from etcd_agent.model.service import Activity, ServiceState
 from etcd_agent.model.settings import Health, Rollout
+from etcd_fleet.protocol.changes import PartPattern
 from etcd_fleet.protocol.codes import WaitNotice, WaitReason
-from etcd_fleet.protocol.records import PartPattern
 from tests.unit.agent.support import load_config
 from tests.waiting import WAIT_S, wait_until
 
