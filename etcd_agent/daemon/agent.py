@@ -135,9 +135,7 @@ class Agent:
         self._reload_error = ""
         self._exit_status = 0
         self._orders: dict[str, Order] = {}
-        from etcd_agent.daemon.metrics import Metrics  # slow to import, and only needed here
-
-        self._metrics = Metrics(lambda: self._services.rollouts, lambda: expiries(self._config.credentials))
+        self._metrics: Metrics | None = None
         self._workers = Workers(stopping=self._stopping)
         self._locks = DestinationLocks(f"{config.runtime_dir}/destinations.lock")
         self._reloads = Reloads()
@@ -178,6 +176,18 @@ class Agent:
             store=store if config.report.enabled or config.rollout.group else None,
         )
 
+    def _metrics_for(self, config: AgentConfig) -> Metrics | None:
+        """Return the metrics. Counting begins with the first configuration that has an address for them."""
+        if self._metrics is None and (config.listen or config.metrics_listen):
+            from etcd_agent.daemon.metrics import Metrics  # Its library takes time and memory.
+
+            self._metrics = Metrics(
+                lambda: self._services.rollouts, lambda: expiries(self._config.credentials)
+            )
+            for status in self._scheduler.statuses.values():
+                self._metrics.changed(status)
+        return self._metrics
+
     def _sleep(self, seconds: float) -> None:
         if self._stopping.wait(seconds):
             raise StoppedError
@@ -192,7 +202,7 @@ class Agent:
                 self._locks.take([self._config.state_dir])  # valid even while the directory is missing
                 # First, because a status without resources would say that all are applied.
                 self._scheduler.set_resources(self._config.resources, time.monotonic())
-                self._endpoints.open(self._config)
+                self._endpoints.open(self._config, self._metrics_for(self._config))
                 logger.info("starting with %d resources", len(self._config.resources))
                 _warn_of_others(self._config)
                 if not self._config.resources:
@@ -391,7 +401,8 @@ class Agent:
             )
         if message.went_back and resource in self._config.resources:
             self._scheduler.changed(resource, now)  # only a pass with the keys can tell whether they are held
-        self._metrics.passed(resource.name, result, message.duration_s)
+        if self._metrics is not None:
+            self._metrics.passed(resource.name, result, message.duration_s)
         if isinstance(result, ProbeError):
             return
         if isinstance(result, GuardError):
@@ -510,7 +521,7 @@ class Agent:
             applier = self._make_applier(config, services, store)
             for resource in config.resources:
                 applier.check_templates(resource)
-            self._endpoints.change(config)
+            self._endpoints.change(config, self._metrics_for(config))
         except AgentError:
             if services is not self._services:
                 services.close()
@@ -527,7 +538,8 @@ class Agent:
                     services.changed(status)
         services.offer(config)
         for gone in {each.name for each in old.resources} - {each.name for each in config.resources}:
-            self._metrics.forget(gone)
+            if self._metrics is not None:
+                self._metrics.forget(gone)
             if order := self._orders.pop(gone, None):
                 order.refuse(f"{gone}: the resource was removed from the configuration")
         now = time.monotonic()
@@ -545,7 +557,8 @@ class Agent:
 
     def _on_status(self, status: ResourceStatus) -> None:
         self._file.touch(may_be_routine=True)
-        self._metrics.changed(status)
+        if self._metrics is not None:
+            self._metrics.changed(status)
         self._services.changed(status)
 
     def _publish(self) -> None:
@@ -627,10 +640,6 @@ class Agent:
     @property
     def ready(self) -> bool:
         return self._ready
-
-    @property
-    def metrics(self) -> Metrics:
-        return self._metrics
 
     def status(self) -> AgentStatus:
         """The present status. From any thread."""

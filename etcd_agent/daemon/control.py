@@ -43,9 +43,6 @@ class RunningAgent(Protocol):
     @property
     def healthy(self) -> bool: ...
 
-    @property
-    def metrics(self) -> Metrics: ...
-
     def status(self) -> AgentStatus: ...
 
     def give(self, order: Order) -> None: ...
@@ -63,13 +60,13 @@ class Endpoints:
         """By setting and address."""
         self._control: Listener | None = None
 
-    def open(self, config: AgentConfig) -> None:
+    def open(self, config: AgentConfig, metrics: Metrics | None) -> None:
         """Open the control socket and the HTTP endpoints.
 
         Raises ConfigError if an address cannot be listened on.
         """
         self.open_control(config)
-        self.change(config)
+        self.change(config, metrics)
 
     def open_control(self, config: AgentConfig) -> None:
         """Listen on the control socket; again if the state directory has changed. Raises ConfigError."""
@@ -87,11 +84,11 @@ class Endpoints:
             },
         )
 
-    def change(self, config: AgentConfig) -> None:
+    def change(self, config: AgentConfig, metrics: Metrics | None) -> None:
         """Listen on the addresses of another configuration. Raises ConfigError; the old addresses
         then stay open.
         """
-        answers = self._answers()
+        answers = self._answers(metrics)
         wanted = {
             ("listen", config.listen): answers,
             ("metrics_listen", config.metrics_listen): {"/metrics": answers["/metrics"]},
@@ -112,11 +109,9 @@ class Endpoints:
             if listener is not None:
                 listener.close()
 
-    def _answers(self) -> Mapping[str, Any]:
+    def _answers(self, metrics: Metrics | None = None) -> Mapping[str, Any]:
         return {
-            "/metrics": lambda: Page(
-                self._agent.metrics.page(self._agent.status()), content_type=self._agent.metrics.content_type
-            ),
+            "/metrics": lambda: self._metrics_page(metrics),
             "/healthz": self._healthz,
             "/readyz": self._readyz,
             "/status": lambda: Page(
@@ -124,6 +119,11 @@ class Endpoints:
                 content_type="application/json",
             ),
         }
+
+    def _metrics_page(self, metrics: Metrics | None) -> Page:
+        if metrics is None:
+            return Page(b"the metrics are served on the addresses of [http]\n", HTTPStatus.NOT_FOUND)
+        return Page(metrics.page(self._agent.status()), content_type=metrics.content_type)
 
     def _healthz(self) -> Page:
         """Liveness: the main loop runs, and no pass is far beyond its own limits."""

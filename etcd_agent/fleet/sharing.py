@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from etcd_agent.errors import ConfigError
 from etcd_agent.fleet.registrar import Registrar
@@ -11,9 +12,11 @@ from etcd_agent.fleet.report import StoreReporter, check_prefixes, reader_of_rep
 from etcd_agent.model.key_use import KeyUse
 from etcd_agent.model.results import ResourceStatus
 from etcd_agent.model.settings import AgentConfig
-from etcd_agent.rollout.gate import FleetGate
 from etcd_client import Client
 from etcd_fleet.protocol.progress import Progress
+
+if TYPE_CHECKING:
+    from etcd_agent.rollout.gate import FleetGate
 
 logger = logging.getLogger(__name__)
 
@@ -23,6 +26,8 @@ def open_gate(config: AgentConfig, client: Client, wake: Callable[[str], None]) 
 
     Raises ConfigError for a resource that watches the fleet's own keys, and for canaries without reports.
     """
+    from etcd_agent.rollout.gate import FleetGate  # A host without a group is spared its time and memory.
+
     check_prefixes(config)
     if config.rollout.canary and not config.report.enabled:
         raise ConfigError(

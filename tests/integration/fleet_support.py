@@ -225,7 +225,7 @@ def _filled(text: str, values: dict[str, str]) -> str:
 
 def _serve() -> None:
     """The process that forks. It starts no threads, so its children have no inconsistent locks."""
-    for module in ("etcd_agent.daemon.agent", "etcd_agent.daemon.metrics"):  # `run` imports them late
+    for module in ("etcd_agent.daemon.agent", "etcd_agent.rollout.gate"):  # `run` imports them late
         importlib.import_module(module)
     children: set[int] = set()
     for line in sys.stdin:

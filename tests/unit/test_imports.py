@@ -112,6 +112,7 @@ def test_the_agent_loads_only_the_plugins_that_its_resources_attach(tmp_path) ->
     assert out.read_text() == "a"
     plugins = {name.split(".")[1] for name in modules if name.startswith("etcd_agent_plugins.")}
     assert plugins - {"common"} == {"files"}
+    assert "etcd_agent.rollout" not in modules
 
 
 def test_an_unreachable_endpoint_does_not_load_cryptography() -> None:

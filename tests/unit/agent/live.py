@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any, cast
 
 import pytest
+import requests
 
 from etcd_agent.config import agent_file
 from etcd_agent.daemon import agent as daemon
@@ -21,6 +22,7 @@ from etcd_agent.model.results import Entry, ResourceStatus, Snapshot
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.store.keyspace import in_subtree
 from etcd_client import Event, EventKind, KeyValue, StoreReplaced, WatchBatch
+from tests.servers import free_ports
 from tests.waiting import WAIT_S, wait_until
 
 
@@ -168,3 +170,12 @@ def running(
         yield live
     finally:
         live.stop()
+
+
+def with_metrics(config):
+    """Return the configuration with an address for the metrics."""
+    return replace(config, metrics_listen=f"127.0.0.1:{free_ports(1)[0]}")
+
+
+def metrics_of(config):
+    return requests.get(f"http://{config.metrics_listen}/metrics", timeout=WAIT_S).text

@@ -30,7 +30,7 @@ from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import APPLIED, RESUMED, ROLLED_BACK, UNCHANGED, State
 from etcd_agent.model.settings import AgentConfig
 from tests.servers import free_ports
-from tests.unit.agent.live import MemoryStore, running
+from tests.unit.agent.live import MemoryStore, metrics_of, running, with_metrics
 from tests.unit.agent.support import ROOT, Host, Service, configure, load_config, make_applier, snapshot
 from tests.unit.agent.test_complaints import FAST, can_mount, one_file, several, text
 from tests.waiting import WAIT_S, wait_until
@@ -66,6 +66,19 @@ def test_17_status_health_and_metrics_tell_whether_it_is_up_to_date(
         assert "etcd_agent_store_up 1.0" in metrics
         assert page("nothing").status_code == 404
         assert "one" not in page("status").text, "no page contains a value"
+
+
+def test_metrics_that_a_reload_turns_on_have_the_present_state(tmp_path, monkeypatch):
+    config, store = several(tmp_path), MemoryStore()
+    later = with_metrics(config)
+    store.put({"/app/value": "one", "/other/value": "1"})
+    with running(monkeypatch, config, store, load=lambda: later) as live:
+        live.wait(state=State.APPLIED)
+        wait_until(lambda: "READY=1" in live.sent)
+        live.agent.reload()
+        wait_until(lambda: live.sent.count("READY=1") >= 2)
+        assert 'etcd_agent_applied_revision{resource="app"} 2.0' in metrics_of(later)
+        wait_until(lambda: 'etcd_agent_passes_total{result="unchanged"}' in metrics_of(later))
 
 
 def test_18_ready_is_said_when_the_files_exist(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

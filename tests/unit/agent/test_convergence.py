@@ -31,7 +31,7 @@ from etcd_agent.model.results import (
     State,
 )
 from etcd_agent.model.settings import Resource
-from tests.unit.agent.live import LiveAgent, MemoryStore, running
+from tests.unit.agent.live import LiveAgent, MemoryStore, metrics_of, running, with_metrics
 from tests.unit.agent.support import KEY, Host, Service, configure, load_config, make_applier, snapshot
 from tests.waiting import WAIT_S, wait_until
 
@@ -171,7 +171,7 @@ def test_an_operators_rollback_is_reported_and_holds_the_keys(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The change is a deletion, after which the newest key is older than those of the generation."""
-    config, store = configure(tmp_path, head=FAST), MemoryStore()
+    config, store = with_metrics(configure(tmp_path, head=FAST)), MemoryStore()
     (tmp_path / "templates/a.j2").write_text('{{ getv("/value/extra", "none") }}')
     store.put({KEY: "1"})
     store.put({f"{KEY}/extra": "extra"})
@@ -182,10 +182,7 @@ def test_an_operators_rollback_is_reported_and_holds_the_keys(
         assert order(live, "rollback") == 0
         status = live.wait(passes=lambda number: number > passes)
         assert status.state is State.ROLLED_BACK and "by hand" in status.error
-        assert (
-            'etcd_agent_resources{state="applied"} 0.0'
-            in live.agent.metrics.page(live.agent.status()).decode()
-        )
+        assert 'etcd_agent_resources{state="applied"} 0.0' in metrics_of(config)
     with running(monkeypatch, config, store) as live:
         assert live.wait(passes=1).state is State.ROLLED_BACK and (tmp_path / "a.conf").read_text() == "extra"
         store.put({KEY: "2"})

@@ -10,7 +10,7 @@ from etcd_agent.fleet.report import document_of
 from etcd_agent.model.results import State
 from etcd_fleet.protocol.reports import certificate_of, omitted_tests
 from tests.renewals import MIDDLE, ROOT, pem
-from tests.unit.agent.live import MemoryStore, running
+from tests.unit.agent.live import MemoryStore, metrics_of, running, with_metrics
 from tests.unit.agent.support import load_config
 
 UNTESTED = "applied without a probe or a health check"
@@ -27,12 +27,12 @@ def shown(tmp_path, monkeypatch):
     """Applies a value, and returns the text of `status`, the report and the metrics."""
 
     def show(tables, value="1", plugins=()):
-        config, store = configured(tmp_path, tables), MemoryStore()
+        config, store = with_metrics(configured(tmp_path, tables)), MemoryStore()
         store.put({"/app/value": value})
         with running(monkeypatch, config, store, *plugins) as live:
             document = document_of(live.wait(state=State.APPLIED), sensitive=True)
             lines = report(present_status(config.state_dir), alive=True, now=time.time())
-            return "\n".join(lines), document, live.agent.metrics.page(None).decode()
+            return "\n".join(lines), document, metrics_of(config)
 
     return show
 
