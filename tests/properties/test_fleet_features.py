@@ -406,3 +406,18 @@ def test_a_bug_that_is_planted_in_the_applier_is_found(monkeypatch):
     world.write(a="typo")
     with pytest.raises(AssertionError, match=r"typo \d+ has reached"):
         world.settle(8)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_second_undo_does_not_stop_the_keys_that_the_first_has_put_back(seed):
+    world = FEATURES["plain"](seed, has_parts=False, hosts=2)
+    world.write(b="good", c="good")
+    world.settle()
+    world.undo(keys=True)
+    bad = world.write(a="bad")["a"]
+    (coordinating,) = (each for each in world.hosts if each.coordinator)
+    coordinating.coordinator.noticed.add("app")  # So it logs the old values before it begins the undo.
+    world.time_until(lambda: bad in world.loads, 30)
+    world.undo(keys=False)
+    world.settle()
+    world.expect(world.write(c="good"), "a write to a key that was put back is stopped")

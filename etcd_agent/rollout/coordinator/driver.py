@@ -216,13 +216,14 @@ class Coordinator:
 
     def _read_keys(self, resource: str, reading: _Reading, now: float) -> tuple[GroupLog, Mapping[str, Base]]:
         """Return the resource's log of writes, brought up to date, and each subtree's keys before those
-        writes. The store is read only if an agent reports other keys, a refresh is requested, or the last
-        reading failed. Missing permissions and a log that is too large are reported in the log's ``error``.
+        writes. The store is read only if an agent reports other keys, a refresh is requested, an undo has
+        begun, or the last reading failed. Missing permissions and a log that is too large are reported in the
+        log's ``error``.
         """
         group, state = self.group, self.group.resources[resource]
         statuses = [each for each in group.living(resource).values() if not each.is_v2]
         causes: set[object] = {(name, it.name) for each in statuses for name, it in each.subtrees.items()}
-        causes.add(group.revision_of(self._paths.refresh))
+        causes |= {group.revision_of(self._paths.refresh), state.progress.undo_revision}
         is_migrating = migration.is_due(group, resource)
         if not statuses or (causes <= reading.causes and not state.log.error):
             return state.log, state.bases
