@@ -24,10 +24,11 @@ def shaping_name(name: str) -> str:
 
 
 def is_among(deployed: str, good: str, names: Iterable[str]) -> bool:
-    """Whether a host's ``deployed`` templates differ from its last ``good`` ones, and match one of ``names``.
+    """Whether a host has received one of the deployments in ``names``, such as those that were stopped.
 
-    All arguments are template names, which consist of hashes. If the template text has changed, only the text
-    is compared, because the settings can differ between hosts. Otherwise the settings are compared too.
+    ``deployed`` names the host's present templates, and ``good`` its last good ones. A name has one hash of
+    the templates' text, and one of the resource file. If the text has changed, only its hash is compared,
+    because the resource files can differ between hosts.
     """
     if not good or shaping_name(deployed) == shaping_name(good):
         return False

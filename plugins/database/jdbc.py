@@ -45,11 +45,11 @@ def written(form: Callable[[Database], str], database: Database, group: str = ""
 def written_together(
     form: Callable[[tuple[Database, ...]], str], databases: tuple[Database, ...], group: str
 ) -> str:
-    """Format several databases for one file with ``form``, converting ``jdbc:`` URLs for non-Java programs
-    first.
+    """Return the text that ``form`` makes of several databases, after converting their ``jdbc:`` URLs.
 
-    If ``form`` rejects a converted option, the change is refused, but the unconverted text is still returned,
-    so that a failover can go on. Raises RenderError if that fails too.
+    If ``form`` rejects a converted option, this returns the text without the conversion, and calls
+    ``refuse_change``. The agent then writes that text only for a failover, and holds back any other change.
+    Raises RenderError if ``form`` rejects both.
     """
     try:
         return form(tuple(converted(each, group) for each in databases))
