@@ -421,3 +421,26 @@ def test_a_second_undo_does_not_stop_the_keys_that_the_first_has_put_back(seed):
     world.undo(keys=False)
     world.settle()
     world.expect(world.write(c="good"), "a write to a key that was put back is stopped")
+
+
+def test_a_retried_write_returns_to_its_canary_although_another_resource_has_chosen_another():
+    world = FEATURES["plain"](0, has_parts=False, hosts=4, resources=("app", "second"))
+
+    def delay(name, hosts):
+        for host in world.hosts:
+            host._is_blocked = lambda resource, host=host: resource.name == name and host in hosts
+
+    delay("app", world.hosts)
+    value = world.write(a="good")["a"]
+    world.time_until(lambda: value in str(world.files("second")), 30)
+    (canary,) = (host for host in world.hosts if host.disks["second"].files["a"] == value)
+    world.undo(keys=False)
+    world.run(4)
+    delay("second", world.hosts)
+    canary._is_blocked = lambda resource: True
+    world.operator.retry()
+    world.time_until(lambda: value in world.values("a"), 30)
+    delay("", ())
+    world.time_until(lambda: value in str(world.files("second")), 30)
+    assert [name for name, files in world.files("second").items() if files["a"] == value] == [canary.name]
+    world.roll_out()

@@ -33,11 +33,11 @@ class Admission:
         self._observed = decision.observed
         self._members = decision.group.members
         self._progress = decision.progress
-        testers = _earlier_testers(decision)
-        self._preferred = decision.context.preferred | {
-            member for member in decision.observed.statuses if self._members[member].host in testers
-        }
         self._exposures = decision.observed.exposures
+        hosts_before = _earlier_testers(decision)
+        testers = {member for member in self._observed.statuses if self._members[member].host in hosts_before}
+        # The earlier testers go even before the hosts that test the change for another resource.
+        self._preferred = (testers - self._exposures.keys()) or decision.context.preferred
         self._tally = tally
         self._is_first_rollout = not decision.log.stable
         self._has_pause = any(wave.pause for wave in decision.policy.waves)
