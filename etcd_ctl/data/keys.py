@@ -205,8 +205,6 @@ def put(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
         value = b64decode(put_request(**options).get("value", ""))
         propose_put(delivery, to_bytes(options["key"]), value, note)
     elif delivery.check or delivery.wait or is_retry:
-        if options["ignore_value"] and (delivery.check or delivery.wait):
-            raise Failure("--check and --wait need a value: they exclude --ignore-value", ARGUMENTS)
         _put_for_hosts(delivery, put_request(**options), note)
     else:
         write_and_show(delivery, "Put", put_request(**options), note)
@@ -240,18 +238,20 @@ def _guard_put(delivery: Delivery, client: Client, request: Json) -> None:
 def _put_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
     from etcd_client.changeset import KeyChange
 
-    changes = [KeyChange(b64decode(request.get("key", "")), b64decode(request.get("value", "")))]
+    key, value = b64decode(request.get("key", "")), b64decode(request.get("value", ""))
+    keeps_value, is_retry = request.get("ignore_value"), Override.RETRY in delivery.overrides
     with delivery.settings.client(lasting=True) as client:
         _guard_put(delivery, client, request)
-        if Override.RETRY in delivery.overrides:
+        stored = client.get(key) if keeps_value or is_retry else None
+        changes = [KeyChange(key, stored.value if stored and keeps_value else value)]
+        if is_retry:
             from etcd_ctl.fleet import retrying
 
-            stored = client.get(changes[0].key)
-            is_same = request.get("ignore_value") or (stored is not None and stored.value == changes[0].value)
-            delivery = retrying.for_put(delivery, client, changes[0].key, is_new_value=not is_same)
+            is_same = keeps_value or (stored is not None and stored.value == value)
+            delivery = retrying.for_put(delivery, client, key, is_new_value=not is_same)
         requests = [each.operation().body for each in delivery.permits(client, changes)]
         delivery.before(client, changes)
-        delivery = delivery.of_put(client, changes[0].key)
+        delivery = delivery.of_put(client, key)
         if requests:
             answer = call(client, "Txn", {"success": [{"request_put": request}, *requests]}, note=note)
             response = {**answer["responses"][0]["response_put"], "header": answer["header"]}

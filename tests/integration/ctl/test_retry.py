@@ -65,6 +65,15 @@ def test_only_a_put_with_the_option_completes_a_rolled_back_write(shop):
     assert shop.loads()[4:] == ["new:2 green"]
 
 
+def test_a_retry_without_a_value_can_wait_for_its_result(shop):
+    assert shop.ctl("put /shop/host new --wait")[0] != 0
+    status, said = shop.ctl("put --retry --ignore-value --ignore-lease --wait -- /shop/host")
+    assert status == 8, said
+    assert shop.loads() == ["old:1 red", *2 * ["new:1 red", "old:1 red"]]
+    assert shop.ctl("put /shop/host old --wait")[0] == 0
+    assert shop.ctl("put --ignore-value --wait /shop/color")[0] == 0
+
+
 def test_a_commit_is_refused_beside_a_stopped_value_unless_it_is_the_fix(shop):
     assert shop.commit(host="typo", port=2)[0] != 0
     status, said = shop.commit(host="typo", port=2, color="green")
