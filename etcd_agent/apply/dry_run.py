@@ -101,7 +101,7 @@ class DryRuns:
     def check_health(self, resource: Resource) -> PassOutcome:
         """Raise HealthError if a health check fails that has passed before the latest change."""
         work = self._context.begin(resource).work
-        work.inspector.await_health(work.state.manifest().current, ())
+        work.inspector.await_health(work.state.manifest().current, (), only_of_change=True)
         return PassOutcome(PLANNED, 0)
 
     def survey(self, resource: Resource, names: Collection[str]) -> PassOutcome:

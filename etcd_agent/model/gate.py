@@ -100,6 +100,9 @@ class Gate(Protocol):
     def rendered(self, resource: Resource, files_hash: str) -> None:
         """Note that the step would lead to these files."""
 
+    def is_exposed(self, resource: Resource) -> bool:
+        """Whether the host has run a change of the resource that is not in the last good state yet."""
+
     def note_failing(self, resource: Resource, names: Collection[str]) -> None:
         """Note which health checks and targets fail with the files that the step would replace."""
 

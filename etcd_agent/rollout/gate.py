@@ -160,6 +160,11 @@ class FleetGate:
         with self._lock:
             self._member.tracked[resource.name].reconciler.runner.note_rendered(files_hash)
 
+    def is_exposed(self, resource: Resource) -> bool:
+        """Whether the host has run a change of the resource that is not in the last good state yet."""
+        with self._lock:
+            return self._member.tracked[resource.name].records.exposure is not None
+
     def note_failing(self, resource: Resource, names: Collection[str]) -> None:
         """Tell the group which health checks and targets fail with the files on disk."""
         with self._lock:

@@ -161,10 +161,12 @@ def _evidence(work: Work, seen: Seen, plan: Plan, comparison: Comparison | None)
 def _needs_all_checks(work: Work, seen: Seen) -> bool:
     """Whether all health checks must run before a change, not just those of the changed files and a sample.
 
-    That is so if there are only a few, or if the host's group needs to know all failures. It is also so if
-    the reload is delayed or an earlier one is still due, because it then loads other changes too.
+    That is so if there are only a few. It is also so if other changes are tested along with this one: if the
+    reload is delayed, an earlier one is still due, or the host has an earlier change of an open rollout.
     """
-    if work.gate is not None or len(work.resource.health.upstreams) <= _FEW_CHECKS:
+    if len(work.resource.health.upstreams) <= _FEW_CHECKS:
+        return True
+    if work.gate is not None and work.gate.is_exposed(work.resource):
         return True
     is_at_rest = work.state.record().owed is Owed.NOTHING and not work.state.manifest().changed
     return seen.timing is Timing.LATER or not is_at_rest

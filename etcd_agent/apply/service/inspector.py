@@ -165,16 +165,19 @@ class Inspector:
         """Return how long a unit that someone has just started may still take to become healthy."""
         return self.health_checks().rest_of_start(states)
 
-    def await_health(self, content: Content, states: States) -> Failing:
+    def await_health(self, content: Content, states: States, *, only_of_change: bool = False) -> Failing:
         """Check files that are in force, but have not passed the health check yet.
 
         Returns the checks that failed before their apply too. Raises HealthError if another one fails.
+        ``only_of_change`` skips the checks that cannot count, because they did not run before the apply.
         """
         baseline, checks, failing = self._state.record().baseline, self.health_checks(), self.last_failing
+        of_all = self._as_reloaded(content)
+        of_change = replace(of_all, changed=baseline.checked_files or of_all.changed)
         if not failing:
             retries = 0 if baseline.failing_checks else self._resource.health.retries
             failing = checks.repeat(
-                partial(self.failing, content),
+                partial(checks.failing, of_change if only_of_change else of_all),
                 retries=retries,
                 start_s=checks.rest_of_start(states),
                 services=lambda: states,
@@ -183,7 +186,6 @@ class Inspector:
                 checks.note_started(states)
         at_fault = baseline.new_failures(failing)
         if at_fault and baseline.checked_files:  # The checks of other files may have failed before.
-            of_change = replace(self.at_rest(content), changed=baseline.checked_files)
             at_fault = baseline.new_failures(checks.failing(of_change))
         if at_fault:
             raise unhealthy(failing, at_fault)

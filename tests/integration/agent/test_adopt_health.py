@@ -239,6 +239,26 @@ def test_among_many_upstreams_only_the_changed_and_a_sample_are_asked(web: Web) 
     assert len(set(log.read_text().split())) == MANY
 
 
+def test_a_host_in_a_group_asks_only_a_sample_too(web: Web) -> None:
+    log = adopt_many_sites(web)
+    with (web.folder / "etc/agent.toml").open("a") as file:
+        file.write('[rollout]\ngroup = "web"\nbake = "4s"\n')
+    web.agent.start()
+
+    def settle() -> int:
+        return web.command("rollout", "status", "web", "--wait")[0]
+
+    wait_until(lambda: settle() == 0, web.agent.tail)
+    log.write_text("")
+    web.client.put("/demo/nginx/upstreams/shop/servers/1", web.backends[201])
+    assert (settle(), web.status_of("shop")) == (0, 201)
+    assert 5 <= len(log.read_text().split()) <= 30
+
+    web.client.put("/demo/nginx/upstreams/shop/servers/1", web.backends[500])
+    assert settle() != 0
+    wait_until(lambda: web.status_of("shop") == 201, web.agent.tail)
+
+
 def test_an_upstream_that_was_not_asked_before_a_change_does_not_count_against_it(
     web: Web, monkeypatch: pytest.MonkeyPatch
 ) -> None:
