@@ -1,17 +1,20 @@
 """What a host tells its group about failures and repairs, and what it does not wait for."""
 
 import threading
+from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from etcd_agent import Probe, ProbeResult, Problem, Target, UpstreamCheck, hookimpl
 from etcd_agent.apply.context import ApplyContext
+from etcd_agent.apply.dry_run import DryRuns
 from etcd_agent.apply.modes import Override
 from etcd_agent.apply.one_pass import Pass
 from etcd_agent.apply.planner import Planner
-from etcd_agent.errors import ProbeError
+from etcd_agent.errors import HealthError, ProbeError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.blame import Verdict
@@ -143,6 +146,22 @@ def test_a_repair_waits_for_nothing_and_is_reported_before_the_bake(host, drops_
     assert host.put(a="a2").kind is APPLIED
     assert host.told == [("failing", "upstream a"), ("repaired", "upstream a"), "bake"]
     assert not host.pauses and not host.timeouts
+
+
+@pytest.mark.parametrize("is_exposed", [False, True])
+def test_among_many_upstreams_the_watch_covers_each_change_that_is_under_test(host, is_exposed):
+    """An exposed host may have an earlier change of upstream b."""
+    checks = tuple(UpstreamCheck(f"up{number}", "unused") for number in range(21))
+    host.resource = replace(host.resource, health=Health(upstreams=checks, retries=0))
+    host.is_exposed = lambda resource: is_exposed
+    assert host.put(a="a2").kind is APPLIED
+    check_health = partial(DryRuns(host.context, host.planner).check_health, host.resource)
+    host.sick = {"b1"}
+    with pytest.raises(HealthError) if is_exposed else nullcontext():
+        check_health()
+    host.sick = {"a2"}
+    with pytest.raises(HealthError):
+        check_health()
 
 
 def test_a_slow_failure_is_reported_after_the_pass_and_not_repeated(host):
