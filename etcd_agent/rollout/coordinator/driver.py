@@ -75,6 +75,7 @@ class _Reading:
     """The values of the pending writes, by which a later put of the same value is known."""
     retries: Mapping[str, int] = field(default_factory=dict)
     logged_at: float = -math.inf
+    undo_revision: int = 0
 
 
 class Coordinator:
@@ -197,6 +198,7 @@ class Coordinator:
         for resource in sorted((self._active | group.changed) & group.resources.keys()):
             reading = self._readings.setdefault(resource, _Reading())
             log, bases = self._read_keys(resource, reading, now)
+            log = self._compare_after_undo(resource, reading, log, bases)
             context = DecisionContext(
                 now=round(wall, 3),
                 stalled_s=self._measure_stall_s(resource, now),
@@ -216,14 +218,13 @@ class Coordinator:
 
     def _read_keys(self, resource: str, reading: _Reading, now: float) -> tuple[GroupLog, Mapping[str, Base]]:
         """Return the resource's log of writes, brought up to date, and each subtree's keys before those
-        writes. The store is read only if an agent reports other keys, a refresh is requested, an undo has
-        begun, or the last reading failed. Missing permissions and a log that is too large are reported in the
-        log's ``error``.
+        writes. The store is read only if an agent reports other keys, a refresh is requested, or the last
+        reading failed. Missing permissions and a log that is too large are reported in the log's ``error``.
         """
         group, state = self.group, self.group.resources[resource]
         statuses = [each for each in group.living(resource).values() if not each.is_v2]
         causes: set[object] = {(name, it.name) for each in statuses for name, it in each.subtrees.items()}
-        causes |= {group.revision_of(self._paths.refresh), state.progress.undo_revision}
+        causes.add(group.revision_of(self._paths.refresh))
         is_migrating = migration.is_due(group, resource)
         if not statuses or (causes <= reading.causes and not state.log.error):
             return state.log, state.bases
@@ -252,6 +253,21 @@ class Coordinator:
         reading.causes = causes
         reading.logged_at = now if log.pending != state.log.pending else reading.logged_at
         return log, bases
+
+    def _compare_after_undo(
+        self, resource: str, reading: _Reading, log: GroupLog, bases: Mapping[str, Base]
+    ) -> GroupLog:
+        """Once after each undo, note in the log which writes put the new last good values back."""
+        undo_revision = self.group.resources[resource].progress.undo_revision
+        statuses = self.group.living(resource).values()
+        if not statuses or undo_revision == reading.undo_revision:
+            return log
+        values = self._values(resource, min(each.policy.last_good_prefix for each in statuses))
+        reader = KeyReader(self._client, values, Readers.of(statuses, bases), log, bases, reading.values, 0)
+        with suppress(PermissionDenied):  # The log has that error already.
+            reader.compare_with_undone_state()
+        reading.undo_revision = undo_revision
+        return reader.log
 
     def _missing_permission(self, readers: Readers, error: PermissionDenied) -> str:
         """Return an error message that names the subtree which the coordinator may not read, and how to

@@ -115,7 +115,6 @@ class KeyReader:
         if (listing := self._listing(revision)) is None:
             return  # A compaction has come in between. The hosts ask again.
         self._cover(listing, revision)
-        self._compare_with_undone_state()
         known, trigger = self._known, listing.get(self._readers.trigger)
         if self._readers.trigger and (
             trigger is None or known.get(self._readers.trigger) == trigger.mod_revision
@@ -136,7 +135,7 @@ class KeyReader:
         for key in self._seen.keys() - pending:
             del self._seen[key]
 
-    def _compare_with_undone_state(self) -> None:
+    def compare_with_undone_state(self) -> None:
         """Note anew which writes put the last good values back, because an undo has changed those values.
 
         ``undo --keys`` writes right after its request, so its write is often logged before the undo begins.
@@ -150,8 +149,7 @@ class KeyReader:
             new = self._values.find(puts, self._roots)
             return replace(write, restores={**write.restores, **self._restored(new)})
 
-        if undone:
-            self.log = replace(self.log, writes=tuple(map(compared, self.log.writes)))
+        self.log = replace(self.log, writes=tuple(map(compared, self.log.writes)))
 
     def _trigger_puts(self, newest: int) -> list[int]:
         """Return the revisions of the trigger key's puts that are not logged yet, in order and ending with
