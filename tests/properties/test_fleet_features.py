@@ -8,13 +8,17 @@ from __future__ import annotations
 import math
 import os
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from etcd_agent.apply.service import probes
+from etcd_agent.rollout.coordinator.rules import admission
 from etcd_agent.rollout.host.log_copy import LogCopy
 from etcd_fleet.operator.queries import read_group
 from etcd_fleet.operator.undo import plan_undo, request_undo
+from etcd_fleet.protocol.changes import Change
+from etcd_fleet.protocol.progress import Progress
 from tests.properties.fleet_features import FEATURES, simulate
 from tests.properties.fleet_host import PATHS
 from tests.properties.fleet_programs import FAILOVER_S
@@ -444,3 +448,32 @@ def test_a_retried_write_returns_to_its_canary_although_another_resource_has_cho
     world.time_until(lambda: value in str(world.files("second")), 30)
     assert [name for name, files in world.files("second").items() if files["a"] == value] == [canary.name]
     world.roll_out()
+
+
+def test_a_write_that_was_undone_twice_returns_to_its_latest_canary():
+    rollouts = [
+        Progress(number=number, changes=(Change(7),), testers=testers)
+        for number, testers in enumerate([("h1",), ("h2",), ()], 1)
+    ]
+    decision = SimpleNamespace(progress=rollouts[-1], stored=SimpleNamespace(rollouts=lambda: rollouts))
+    assert admission._earlier_testers(decision) == {"h2"}
+
+
+def test_an_undo_counts_that_comes_while_the_coordinator_ends_an_earlier_one():
+    world = FEATURES["plain"](0, has_parts=False, hosts=2)
+    value = world.write(b="good")["b"]
+    world.time_until(lambda: value in world.loads, 30)
+    world.undo(keys=False)
+    world.run(4)
+    group = read_group(world.client, PATHS)
+    world.write(a="good", retries=("b",))
+    state = group.resources["app"]
+    for host in world.hosts:  # So the next rollout does not begin at once.
+        host._is_blocked = lambda resource: read_group(world.client, PATHS).resources["app"].undo is None
+    world.time_until(lambda: read_group(world.client, PATHS).resources["app"].progress.result, 30)
+    assert read_group(world.client, PATHS).resources["app"].progress.number == state.progress.number
+    request_undo(world.client, group, plan_undo(group, None, None), by="ann")
+    for host in world.hosts:
+        del host._is_blocked
+    world.settle()
+    assert len(world.loads[value]) == 1

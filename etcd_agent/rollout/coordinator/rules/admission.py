@@ -18,9 +18,9 @@ from etcd_fleet.protocol.policy import Wave
 
 
 def _earlier_testers(decision: Decision) -> set[str]:
-    """Return the hosts that have gone back from a write of the rollout, which must not harm a second host."""
+    """Return the hosts that last went back from a write of the rollout, which must not harm a second host."""
     carried = {change.revision for change in decision.progress.changes}
-    for rollout in decision.stored.rollouts():
+    for rollout in reversed(decision.stored.rollouts()):
         if rollout.testers and any(each.revision in carried for each in rollout.changes):
             return set(rollout.testers)
     return set()

@@ -37,7 +37,11 @@ def begin_if_requested(decision: Decision) -> bool:
         return False  # The rollout that it names has been replaced or dropped.
     completed = [write for write in decision.log.writes if write.stable and write.rollout > to]
     if not completed and not before.is_open:
-        return False
+        # A person may have seen an earlier undo still in force, which a retry has ended meanwhile.
+        is_named = request.is_by_person and to < request.rollout == before.number
+        if not (is_named and before.result == RolloutResult.UNDONE):
+            return False
+        before = decision.progress = before.reopened_for_undo(request_revision)
     # A rollout can get further writes after the sender has read it. They are not undone.
     seen = request.revision or math.inf
     carried = (it for it in candidates.writes_of_rollout(decision) if it.templates or it.revision <= seen)
