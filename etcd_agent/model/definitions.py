@@ -10,7 +10,6 @@ import hashlib
 import json
 from dataclasses import replace
 from fnmatch import fnmatchcase
-from functools import lru_cache
 from glob import escape
 from itertools import product
 from typing import Any
@@ -109,15 +108,8 @@ def automatic_patterns(resource: Resource) -> tuple[str, ...]:
 def listed_patterns(resource: Resource) -> tuple[str, ...]:
     """Return the patterns of ``rollout.urgent`` as absolute ones, for each layer and absolute key."""
     urgent = resource.rollout.urgent
-    return _absolute_patterns(urgent, resource.prefixes, resource.absolute_keys) if urgent else ()
-
-
-@lru_cache(maxsize=1024)
-def _absolute_patterns(
-    urgent: tuple[str, ...], prefixes: tuple[str, ...], absolute_keys: tuple[str, ...]
-) -> tuple[str, ...]:
-    patterns = [escape(prefix) + pattern for prefix in prefixes for pattern in urgent]
-    for key, pattern in product(absolute_keys, urgent):
+    patterns = [escape(prefix) + pattern for prefix in resource.prefixes for pattern in urgent]
+    for key, pattern in product(resource.absolute_keys, urgent):
         key_parts, pattern_parts = key.split("/"), pattern.split("/")
         if all(map(fnmatchcase, key_parts, pattern_parts)):
             patterns.append("/".join([escape(key), *pattern_parts[len(key_parts) :]]))

@@ -91,7 +91,7 @@ class ResourceState:
 def with_holds(progress: Progress, log: GroupLog) -> Progress:
     """Return the rollout record ``progress`` with its held writes in ``blamed``, if it is still open."""
     blamed = tuple(part for part in log.whole_holds if progress.is_open and part.rollout == progress.number)
-    return progress if blamed == progress.blamed else replace(progress, blamed=blamed)
+    return replace(progress, blamed=blamed)
 
 
 class Group:

@@ -195,7 +195,7 @@ def withdrawn(record: ServiceRecord, content: Content | Hold, generation: int) -
 
 def hold_moved(record: ServiceRecord, hold: Hold | None) -> ServiceRecord:
     """The held keys were rendered again, as after an upgrade or with other urgent keys (``holds.py``)."""
-    return record if hold is record.hold else replace(record, hold=hold)
+    return replace(record, hold=hold)
 
 
 def admitted(record: ServiceRecord, target: Content) -> ServiceRecord:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from itertools import chain
 
-from etcd_client import Client, KeyValue, ops
+from etcd_client import Client, ops
 from etcd_fleet.protocol.entries import Entries, Entry, Revisions
 from etcd_fleet.protocol.group_log import Base, GroupLog, merged
 from etcd_fleet.protocol.paths import Paths
@@ -32,7 +32,6 @@ class LogCopy:
         self._roots: frozenset[str] = frozenset()
         self._staged: dict[tuple[str, ...], dict[str, int]] = {}
         self._values: dict[tuple[str, int], Entry] = {}
-        self._last_read: tuple[list[KeyValue], ResourceState] = ([], ResourceState())
 
     @property
     def cluster_id(self) -> int | None:
@@ -47,7 +46,7 @@ class LogCopy:
         if state.log.based != self.log.based or self._roots != set(roots):
             state = self._read_records(member, roots)
             self.bases, self._roots, self._staged = state.bases, frozenset(roots), {}
-        if state.log is not self.log and state.log != self.log:
+        if state.log != self.log:
             self.log, self._staged = state.log, {}
         self.exposure = state.exposures.get(member)
 
@@ -55,10 +54,7 @@ class LogCopy:
         paths, resource = self._paths, self._resource
         keys = [paths.log(resource), paths.exposure(resource, member)]
         keys += (paths.base(resource, root) for root in roots)
-        records = list(chain(*read_all(self._client, list(map(ops.get, keys)))))
-        if records != self._last_read[0]:
-            self._last_read = records, Group(paths, records).resources[resource]
-        return self._last_read[1]
+        return Group(paths, chain(*read_all(self._client, list(map(ops.get, keys))))).resources[resource]
 
     def forget(self) -> None:
         """Drop all that was read, because the store may have been replaced, and revisions can repeat."""

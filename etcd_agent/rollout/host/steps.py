@@ -93,7 +93,7 @@ class StepRunner:
 
     def _as_in_group(self, resource: Resource, kind: ApplyKind) -> Resource:
         """Return the resource with the group's ``on_failure`` and held parts."""
-        if (on_failure := self._records.on_failure) and on_failure != resource.rollout.on_failure:
+        if on_failure := self._records.on_failure:
             resource = replace(resource, rollout=replace(resource.rollout, on_failure=on_failure))
         if self._records.exposure and kind is not ApplyKind.URGENT and (held := self._left_out_parts()):
             resource = replace(resource, held_parts=held)
