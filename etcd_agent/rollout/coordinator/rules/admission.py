@@ -125,7 +125,7 @@ class Admission:
         return [member for member in ready if exposures[member].rollout == latest]
 
     def _choose_to_expose(self, unexposed: list[str]) -> list[str]:
-        """Fill the vacancies, first with the members that other resources have chosen."""
+        """Fill the vacancies, first with the earlier testers, or those that other resources have chosen."""
         if self._must_exposed_go_first():
             return []
         if self._has_better_tester():
