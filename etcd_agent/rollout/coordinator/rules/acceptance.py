@@ -36,7 +36,8 @@ def _is_proven(decision: Decision, write: Write, done: Collection[str]) -> bool:
 def can_finish(decision: Decision, tally: Tally) -> bool:
     """Whether the rollout can end without giving any host a part of the change that has run nowhere.
 
-    Hosts that lack the change, dead ones too, later take the stable bundle without a stage.
+    Hosts that lack the change later take the stable bundle without a stage. A write that only dead hosts read
+    stays pending, and gets a rollout when one returns.
     """
     observed, done = decision.observed, {*tally.tested, *tally.untouched}
     lacking = [
@@ -45,12 +46,12 @@ def can_finish(decision: Decision, tally: Tally) -> bool:
         if observed.carried_for(each) or not decision.log.stable
     ]
     unproven = [write for write in decision.log.carried if not _is_proven(decision, write, done)]
-    if any(tally.dead or _visible(decision, lacking, write) for write in unproven):
+    if any(_visible(decision, lacking, write) for write in unproven):
         return False
     if tally.tested:
         return True
     has_never_passed = not decision.log.stable and not tally.has_passed
-    return not lacking and not (tally.dead and has_never_passed)
+    return not lacking and not (tally.dead and (unproven or has_never_passed))
 
 
 def finish(decision: Decision, tally: Tally) -> None:
