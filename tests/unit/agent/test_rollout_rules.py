@@ -42,6 +42,7 @@ from etcd_fleet.protocol.subtrees import KeySubtree, is_urgent, subtree_of, vers
 from tests.properties import fleet_host
 from tests.properties.fleet_host import PATHS, Disk
 from tests.properties.fleet_oracle import Oracle
+from tests.properties.fleet_parts import Parts
 from tests.properties.fleet_programs import Programs
 from tests.properties.fleet_world import URGENT, World
 
@@ -227,6 +228,42 @@ def test_a_change_that_kills_its_first_host_goes_no_further():
     assert " undo " in rollout.next, "a promotion would give the change to a second host"
     assert all(each.patience_s for each in find_doubts(*world.operator.look(), {})), "it may be restarting"
     assert not having(world, "new")
+
+
+@pytest.mark.parametrize("has_baked", [True, False])
+def test_a_key_of_a_dead_host_does_not_block_the_change_of_the_others(has_baked):
+    world = group(hosts=4, canary=("h0",), waves=(Wave(2, pause=True),), bake_s=3.0)
+    world.put("/app/b", "new")
+    world.put("/hosts/h1/app/a", "own")
+    until(world, lambda: having(world, "own"))
+    world.run(10 * has_baked)
+    world.hosts[1].is_alive = False
+    for _ in range(3):
+        world.run(20)
+        world.promote()
+    assert world.operator.rollout().state == RolloutPhase.DONE
+    assert having(world, "new", "b") == ["h0", "h2", "h3"]
+    assert [write.keys for write in state(world).log.pending] == [("/hosts/h1/app/a",)]
+    world.hosts[1].start()
+    world.roll_out()
+    assert having(world, "own") == ["h1"]
+
+
+def test_a_crash_that_a_stopped_write_explains_stops_no_other():
+    world = Parts(0, has_parts=False, hosts=6)
+    world.crash_after_s = 100
+    wanted = {"a": world.keys["/app/a"]} | world.write(b="good")
+    until(world, lambda: wanted["b"] in world.values("b"))
+    world.write(a="late")
+    until(world, lambda: state(world).log.holds, 300)
+    # This host has got both writes at once, and crashes when the canary has gone back and forgotten its own.
+    until(world, lambda: not state(world).failures)
+    last = [each for each in world.hosts if each.name in having(world, "late")][-1]
+    last.disks["app"].crashes_at = world.now
+    last.wake("app")
+    world.run(200)
+    assert [part.keys for part in state(world).log.holds] == [["/app/a"]]
+    assert world.has_everywhere(wanted)
 
 
 def test_a_canary_has_nothing_to_say_about_the_key_of_another_host():

@@ -60,12 +60,12 @@ def stop_failed(decision: Decision, failures: Sequence[HostFailure]) -> None:
     If the policy has ``on_failure = "undo"``, also request the undo of the open rollout.
     """
     # A host that has got the writes one by one, and has kept some, clears those for the other hosts too.
-    narrowest = (
-        it for it in failures if not any(set() < set(each.writes) < set(it.writes) for each in failures)
-    )
-    for failure in narrowest if decision.log.stable else ():
+    for failure in sorted(failures, key=lambda it: len(it.writes)) if decision.log.stable else ():
+        own = list(filter(failure.names, decision.log.pending))
+        if _is_explained(decision, failure, own):
+            continue
         common = HeldPart(cause=failure.error, host=failure.host, is_among_others=True)
-        stop(decision, list(filter(failure.names, decision.log.pending)), common, failure.parts)
+        stop(decision, own, common, failure.parts)
         decision.progress = replace(decision.progress, testers=(failure.host,))
     progress = decision.progress
     is_stopped = any(part.has_verdict and part.rollout == progress.number for part in decision.log.holds)
@@ -73,6 +73,13 @@ def stop_failed(decision: Decision, failures: Sequence[HostFailure]) -> None:
     if failures and is_stopped and may_undo and decision.policy.on_failure == "undo":
         request = RolloutRequest(rollout=progress.number, by=ON_FAILURE)
         decision.put(decision.paths.undo(decision.resource), request, is_guarded=True)
+
+
+def _is_explained(decision: Decision, failure: HostFailure, writes: Sequence[Write]) -> bool:
+    """Whether a write that ``failure`` suspects is stopped already, because of another host's rollback."""
+    log = decision.log
+    of_others = (part for part in log.holds if part.has_verdict and part.host not in ("", failure.host))
+    return not keys_of(of_others).isdisjoint(bundles.suspects(writes, log.keys(), failure.parts, frozenset()))
 
 
 def stopping_failures(decision: Decision) -> list[HostFailure]:
