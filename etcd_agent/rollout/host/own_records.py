@@ -295,12 +295,12 @@ class OwnRecords:
         names = {version.name for version in self.status.subtrees.values()}
         if names != {version.name for version in newest.subtrees.values()}:
             self.name_keys(versions)
-        templates = tuple(
-            dict.fromkeys(shaping_name(each.template) for each in (newest, versions.stable or newest))
-        )
+        # Before there is a last good state, new templates replace those of the first rollout.
+        earlier = versions.stable or wanted or newest
+        templates = tuple(dict.fromkeys(shaping_name(each.template) for each in (newest, earlier)))
         is_deployed = len(templates) == 1 or any(templates[0] in write.templates for write in log.pending)
-        if versions.stable and len(templates) > 1:
-            new, old = (shaping_name(common_template_name(it.resource)) for it in (newest, versions.stable))
+        if len(templates) > 1:
+            new, old = (shaping_name(common_template_name(it.resource)) for it in (newest, earlier))
             templates += (new,) if new != old else ()
         self._changed_keys = {key for write in versions.carried for key in write.keys}
         hidden = sorted(key for key in self._changed_keys if _is_overridden(key, wanted or newest))

@@ -39,7 +39,9 @@ class Pair:
 
     def start(self):
         self.fleet.start(*self.fleet.names)
+        self.complete()
 
+    def complete(self):
         def is_done():
             actions.promote(self.client, read_group(self.client, PATHS), by="ann", to_all=True)
             return all(map(self.fleet.content, self.fleet.names)) and self.is_applied()
@@ -88,6 +90,29 @@ def pair(tmp_path):
         made.edit("templates/app.j2", "", TEMPLATE)
         made.edit("templates/part.j2", "", "old")
         yield made
+
+
+@pytest.mark.parametrize("mistake", ["unwritable", "BAD", "unwanted"])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_the_templates_of_a_first_rollout_can_be_corrected(pair, mistake, restarts):
+    """The first host has failed to write them, has rolled them back, or runs them during the pause."""
+    path, right, wrong = "templates/part.j2", "old", mistake
+    if mistake == "unwritable":
+        path, right, wrong = "conf.d/app.toml", 'dest = "', 'dest = "/proc/app.conf" # "'
+    pair.edit(path, right, wrong)
+    pair.fleet.start(*pair.fleet.names)
+
+    def has_been_tried():
+        state = read_group(pair.client, PATHS).resources.get("app")
+        return state and state.exposures and state.progress.state != "in progress"
+
+    wait_until(has_been_tried, lambda: pair.fleet.log("h00"))
+    pair.edit(path, wrong, right)
+    for name in pair.fleet.names:
+        pair.fleet.restart(name) if restarts else pair.fleet.signal(name, signal.SIGHUP)
+    pair.reach("paused", "old one a", "")
+    pair.complete()
+    pair.reach("done", "old one a", "old one a")
 
 
 def test_a_trigger(pair):
