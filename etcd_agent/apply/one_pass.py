@@ -103,7 +103,8 @@ class Pass:
         numbers = state.generations.numbers()
         if not numbers or (number is not None and number not in numbers):
             known = ", ".join(map(str, numbers)) or "none"
-            raise ConfigError(f"{self.resource.name}: there is no generation {number or ''}; kept: {known}")
+            missing = "to go back to" if number is None else number
+            raise ConfigError(f"{self.resource.name}: there is no generation {missing}; kept: {known}")
         generation = state.generations.read(numbers[-1] if number is None else number)
         generation = with_present_urgent_keys(self.installer.work, generation, None)
         before, plan = state.manifest(), self.planner.plan_return(self.resource, generation)

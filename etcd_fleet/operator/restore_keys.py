@@ -24,6 +24,7 @@ from etcd_fleet.protocol.entries import (
 )
 from etcd_fleet.protocol.group_log import Write
 from etcd_fleet.protocol.progress import Progress
+from etcd_fleet.protocol.records import UNDO_DEPTH
 from etcd_fleet.state.group import Group, ResourceState
 from etcd_fleet.state.undo_scope import UndoTargets, is_undoable, rollouts_after, undoable_rollouts
 from etcd_fleet.state.values import ValueStore
@@ -103,6 +104,17 @@ def logged(state: ResourceState, changes: Iterable[Change]) -> list[Write]:
     return [write for write in state.log.writes if write.keys and write.revision in revisions]
 
 
+def _obstacle_to_restoring(group: Group, rollout: Progress) -> str:
+    """Return why the records of a completed rollout do not suffice to take it back alone; "" if they do."""
+    if rollout.templates:
+        return "has changed templates, which only a deployment can put back"
+    if not rollout.has_all_keys:
+        return "has more keys than its record lists"
+    if not is_undoable(group, rollout):
+        return f"is out of reach: an undo goes back at most {UNDO_DEPTH} rollouts, and never before the first"
+    return ""
+
+
 def plan_earlier_restore(client: Client, group: Group, rollout: Progress) -> list[KeyChange]:
     """Return the key changes that take back one completed rollout, and leave later rollouts in place.
 
@@ -110,9 +122,9 @@ def plan_earlier_restore(client: Client, group: Group, rollout: Progress) -> lis
     key was written again later, or if the rollout's records are not sufficient.
     """
     name = f"{rollout.resource} #{rollout.number}"
-    if rollout.templates or not rollout.has_all_keys or not is_undoable(group, rollout):
+    if obstacle := _obstacle_to_restoring(group, rollout):
         raise KeysNotRestored(
-            f"{name} has new templates or too many keys, or it is too old, so nothing was done. "
+            f"{name} {obstacle}, so nothing was done. "
             "`etcd-pyctl revert PREFIX --change REVISION` takes back a write"
         )
     revisions, changes = {change.revision for change in rollout.changes}, dict[bytes, KeyChange]()

@@ -73,6 +73,10 @@ def test_an_undo_of_an_earlier_rollout_leaves_the_later_ones(shop, tmp_path):
     assert undo("2", "--keys").returncode == 0
     assert run_ctl(shop.url, "rollout", "status", "web", "--wait").returncode == 0
     assert (tmp_path / "app.conf").read_text() == "first2"
+    for value in range(3, 7):
+        shop.ctl(f"put /shop/more {value} --wait")
+    refused = undo("3", "--keys")
+    assert refused.returncode == 1 and "app #3 is out of reach" in refused.stderr
 
 
 def test_only_the_host_that_has_rolled_back_says_so(shop, tmp_path):
