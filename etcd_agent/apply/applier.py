@@ -534,7 +534,8 @@ class ResourceApplier:
         resource = version.resource
         manifest = partial(self.manifest, resource)
         disk = Disk(self._held_file(resource), self._context.versions(resource), manifest)
-        return HostLog(disk, version, is_in_group=self._gate is not None and bool(resource.rollout.group))
+        is_in_group = self._gate is not None and bool(resource.rollout.group)
+        return HostLog(disk, version, self._planner.opener, is_in_group=is_in_group)
 
     def _is_held(self, resource: Resource, snapshot: Snapshot) -> bool:
         """Whether the service's record keeps the files of these keys from being applied."""

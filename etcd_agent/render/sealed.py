@@ -1,13 +1,15 @@
 """Opens sealed values with the host's private keys. This is the only place where the agent opens a value.
 
 Invariant: a snapshot that leaves here has no sealed text. Only templates, plugins and ``exec`` get such a
-snapshot; whatever is stored, compared or shared has the sealed text.
+snapshot; whatever is stored or shared has the sealed text. ``Opener.comparable`` is only for telling
+whether a held value has been put again.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
@@ -105,6 +107,16 @@ class Opener:
     def partly_opened(self, snapshot: Snapshot) -> Snapshot:
         """As ``opened``, but leave out the keys that do not open."""
         return self._attempt(snapshot)[0]
+
+    def comparable(self, key: str, entry: Entry) -> Entry:
+        """Return the entry with its secret, because sealing a secret twice gives two different texts.
+
+        An entry that is not sealed, or that this host cannot open, is returned as it is.
+        """
+        with suppress(SealError):
+            if has_sealed_text(entry.value):
+                return replace(entry, value=self._keyring.open(key, entry.value))
+        return entry
 
     def _attempt(self, snapshot: Snapshot) -> tuple[Snapshot, dict[str, SealedValueError]]:
         """Return the snapshot without sealed text, and the error of each key that is left out."""

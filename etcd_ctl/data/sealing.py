@@ -173,7 +173,7 @@ def reseal(
 ) -> None:
     """Seal the values below PREFIX that have an old key pair for the present pair. No service is reloaded.
 
-    It skips and names each key that does not open, or whose write waits or is stopped: new text would send
+    It skips and names each key that does not open, or whose write waits or is stopped: new text could send
     that value out again. The exit status is then 6.
 
     \b

@@ -15,6 +15,7 @@ from etcd_agent.disk.saved_versions import SavedVersions
 from etcd_agent.model.definitions import definition_of, own_template_name, trigger_key, with_definition
 from etcd_agent.model.results import PassOutcome
 from etcd_agent.model.version import HostVersion
+from etcd_agent.render.sealed import Opener
 from etcd_agent.store.public_errors import public_error
 from etcd_fleet.protocol import bundles
 from etcd_fleet.protocol.bundles import Keys, Log
@@ -51,8 +52,8 @@ class HostLog:
     the templates of its hosts.
     """
 
-    def __init__(self, disk: Disk, newest: HostVersion, *, is_in_group: bool) -> None:
-        self._disk, self._newest, self._is_in_group = disk, newest, is_in_group
+    def __init__(self, disk: Disk, newest: HostVersion, opener: Opener, *, is_in_group: bool) -> None:
+        self._disk, self._newest, self._opener, self._is_in_group = disk, newest, opener, is_in_group
         self._digests = dict(disk.file.digests)
         self.ranges = newest.resource.ranges
         self.log = disk.file.log
@@ -76,7 +77,12 @@ class HostLog:
             is_one_write=bool(newest.resource.trigger),
         )
         self.log = bundles.take_writes(self.log, self.keys, self._rewritten_keys())
-        self._digests = {key: digest_of(self.keys.stored.get(key)) for key in self.log.keys}
+        self._digests = {key: self._digest(key) for key in self.log.keys}
+
+    def _digest(self, key: str) -> str:
+        """Return the hash of the store's value of ``key``, or of its secret if it is sealed."""
+        entry = self.keys.stored.get(key)
+        return digest_of(entry and self._opener.comparable(key, entry))
 
     def _version_of(self, content: Content) -> HostVersion:
         """Return the keys, values and templates from which these files were rendered.
@@ -120,7 +126,9 @@ class HostLog:
         deletion of a stopped urgent key does not count, because its lease may just have ended.
         """
         stored = self.keys.stored
-        rewritten = {key for key, logged in self._digests.items() if logged != digest_of(stored.get(key))}
+        # A hash is that of the sealed text if the value was not opened when it was logged.
+        other = (key for key, logged in self._digests.items() if logged != digest_of(stored.get(key)))
+        rewritten = {key for key in other if self._digests[key] != self._digest(key)}
         # Any put shows that a program still means its value, whatever has become of an earlier transaction.
         tied = filter(self.keys.is_staged, self.log.writes)
         for write in tied:

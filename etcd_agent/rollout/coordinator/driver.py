@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from etcd_agent.model.settings import AgentConfig
+from etcd_agent.render.sealed import Opener
 from etcd_agent.rollout.coordinator import migration
 from etcd_agent.rollout.coordinator.reader import MOST_STEPS, Copier, KeyReader, Readers
 from etcd_agent.rollout.coordinator.rules import writes
@@ -86,6 +87,7 @@ class Coordinator:
         self.lease = lease
         self._client = client
         self._copier = Copier(client)
+        self._opener = Opener(config)
         self._readings: dict[str, _Reading] = {}
         self.noticed: set[str] = set()
         """The resources whose keys this agent has seen change. Any thread may add to it."""
@@ -240,7 +242,9 @@ class Coordinator:
                 earlier = migration.Migration(self._client, values, group, resource, readers)
                 readers, (log, bases) = earlier.readers, earlier.log_and_bases(log)
             for most_steps in (MOST_STEPS, 0):  # Without the history, writes that cancel out take no room.
-                reader = KeyReader(self._client, values, readers, log, bases, reading.values, most_steps)
+                reader = KeyReader(
+                    self._client, values, self._opener, readers, log, bases, reading.values, most_steps
+                )
                 reader.read(revision)
                 if fitted := _fitted(reader.log, reader.bases, state.bases):
                     break
@@ -263,7 +267,9 @@ class Coordinator:
         if not statuses or undo_revision == reading.undo_revision:
             return log
         values = self._values(resource, min(each.policy.last_good_prefix for each in statuses))
-        reader = KeyReader(self._client, values, Readers.of(statuses, bases), log, bases, reading.values, 0)
+        reader = KeyReader(
+            self._client, values, self._opener, Readers.of(statuses, bases), log, bases, reading.values, 0
+        )
         with suppress(PermissionDenied):  # The log has that error already.
             reader.compare_with_undone_state()
         reading.undo_revision = undo_revision

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import groupby
 
+from etcd_agent.render.sealed import Opener
 from etcd_agent.rollout.coordinator.rules import writes
 from etcd_agent.store.follower import with_remedy
 from etcd_client import Client, PermissionDenied
@@ -87,6 +88,7 @@ class KeyReader:
         self,
         client: Client,
         values: ValueStore,
+        opener: Opener,
         readers: Readers,
         log: GroupLog,
         bases: Mapping[str, Base],
@@ -98,7 +100,7 @@ class KeyReader:
         """
         self.log, self.bases = log, {root: bases[root] for root in bases.keys() & readers.patterns.keys()}
         self._client, self._values, self._readers, self._seen = client, values, readers, seen
-        self._most_steps = most_steps
+        self._opener, self._most_steps = opener, most_steps
 
     @cached_property
     def _roots(self) -> list[str]:
@@ -263,7 +265,7 @@ class KeyReader:
     def _unchanged(self, new: Entries, known: Revisions) -> set[str]:
         """Return the keys in ``new`` that were only put again with the value they had at their revision in
         ``known``. Adding or removing a lease counts as a change, except for a stopped key. A stopped key also
-        counts as unchanged if its old value cannot be found.
+        counts as unchanged if its secret was sealed again, or if its old value cannot be found.
         """
         wanted = {key: known[key] for key in new.keys() & known.keys()}
         old = {key: each for key, each in self._seen.items() if wanted.get(key) == each.mod_revision}
@@ -272,6 +274,8 @@ class KeyReader:
         stopped = keys_of(part for part in self.log.holds if part.is_stopped)
         same = {key for key in old if old[key].value == new[key].value}
         same -= {key for key in same - stopped if old[key].leased != new[key].leased}
+        opened = self._opener.comparable
+        same |= {it for it in stopped & old.keys() if opened(it, old[it]).value == opened(it, new[it]).value}
         return same | (stopped & wanted.keys() - old.keys())
 
 

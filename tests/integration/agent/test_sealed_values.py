@@ -313,3 +313,18 @@ def test_a_file_is_private_if_a_plugin_adds_a_secret(host: Host, key: str, wante
     for _ in range(2):
         host.run("once")
         assert mode(host.public) == wanted
+
+
+def test_a_stopped_secret_stays_stopped_when_it_is_sealed_again(host: Host) -> None:
+    host.add(OTHER)
+    host.seal("FAILS")
+    host.run("once", status=5)
+    for login, private in (("ann", OURS), ("app", OTHER)):
+        reloads = host.reloads
+        host.seal("FAILS", private)
+        host.client.put("/app/login", login)
+        run_agent("--config", host.folder / "agent.toml", "once")
+        assert (host.reloads, host.login.read_text()) == (reloads + 1, f"password {OLD} {login}\n")
+    host.seal(NEW)
+    host.run("once")
+    assert host.login.read_text() == f"password {NEW} app\n"

@@ -265,3 +265,16 @@ def test_a_host_without_a_group_answers_the_wait_of_a_reseal(site, tmp_path):
         fleet.run("h00", "secret", "add", site.keygen("new.key", "--replace"))
         said = site.ctl(f"secret reseal /app/ --private-key {site.old} --yes --wait --timeout 45s")
         assert "applied: " in said and "web" not in site.ctl("get --prefix /_agents/rollout/ --keys-only")
+
+
+def test_a_stopped_secret_stays_stopped_when_it_is_sealed_again(site, fleet):
+    fleet.run("h01", "secret", "add", site.old)
+    site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
+    runs(fleet, "plain")
+    reloads = len(fleet.events)
+    site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
+    assert len(fleet.events) == reloads
+    site.ctl(f"put {KEY} --seal --retry --wait", f"BAD {NEW}", status=8)
+    assert len(fleet.events) > reloads
+    site.ctl(f"put {KEY} --seal --wait", NEW)
+    runs(fleet, NEW)
