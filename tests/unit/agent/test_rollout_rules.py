@@ -309,6 +309,23 @@ def test_no_progress_until_the_deadline_is_blocked():
     assert (world.operator.rollout().failed, world.operator.rollout().reason) == ((), "")
 
 
+@pytest.mark.parametrize("is_gone_before", [True, False])
+@pytest.mark.parametrize("template", ["new", "invalid"])
+def test_a_withdrawn_change_ends_although_one_host_is_gone(template, is_gone_before):
+    world = group(hosts=3, canary=("h0",), waves=(Wave(1, pause=True),), pause_templates=True)
+    world.hosts[2].is_alive = not is_gone_before
+    world.run(20)
+    world.deploy(template, world.hosts[:2])
+    world.run(10)
+    assert world.operator.rollout().is_open
+    world.hosts[2].is_alive = False
+    world.run(20)
+    for host in world.hosts:
+        host.deploy("template 0")
+    world.run(90)
+    assert world.operator.rollout().state == RolloutPhase.DONE
+
+
 def test_few_survivors_do_not_complete_a_rollout():
     world = group(waves=WAVES, bake_s=20.0)
     world.put("/app/a", "new")

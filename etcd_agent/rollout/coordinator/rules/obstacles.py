@@ -105,9 +105,10 @@ def _absent_canary_fails(stage: PresentStage) -> Obstacle | None:
 def _most_hosts_gone(stage: PresentStage) -> Obstacle | None:
     """Block a rollout with several stages if more than half of its hosts have gone."""
     living, most = stage.tally.followers, stage.progress.followers
-    has_no_change = not living or (stage.observed.log.stable and not stage.observed.log.carried)
-    is_withdrawn = has_no_change and stage.observed.living_count >= stage.progress.known_hosts
-    if not is_withdrawn and stage.progress.stages > 1 and 2 * living < most:
+    if not living or (stage.observed.log.stable and not stage.observed.log.carried):
+        # The change no longer concerns the living hosts, so only their number shows how many have gone.
+        living = max(living, most - (stage.progress.stage_hosts - stage.observed.living_count))
+    if stage.progress.stages > 1 and 2 * living < most:
         return Obstacle(Reason.TOO_FEW_HOSTS, f"only {living} of {most} hosts are alive")
     return None
 
