@@ -57,7 +57,7 @@ from benchmarks import (
     agent_upstreams,
 )
 from benchmarks.agent_group import Group
-from benchmarks.loads import load
+from benchmarks.loads import build_loadgen, load
 from benchmarks.servers import MIB, BenchError, Binary, Server, cpu_s, memory, running
 from etcd_client import Client, ops
 from etcd_client.sealing import PrivateKey
@@ -67,6 +67,8 @@ LOOK_S = 0.0005
 LIMIT_S = 120.0
 WORST_LATENCY_S = 0.025
 MOST_IDLE_SHARE = 0.003
+IDLE_THREADS = 20
+"""An idle agent has about ten. At its start it has one more for each resource."""
 FILES = 5000
 FILES_LIMIT_S = 5.0
 BURST = 100
@@ -276,7 +278,8 @@ def coalesced(agent: Agent) -> Iterator[Line]:
 
 def idle(agent: Agent, seconds: float) -> Iterator[Line]:
     """The agent without any change."""
-    agent.wait(lambda: len(os.listdir(f"/proc/{agent.pid}/task")) < 8, "the threads of the start do not end")
+    threads = f"/proc/{agent.pid}/task"
+    agent.wait(lambda: len(os.listdir(threads)) <= IDLE_THREADS, "the threads of the start do not end")
     time.sleep(1.0)
     before_s, begun_s = cpu_s(agent.pid, "etcd-py-agent"), time.monotonic()
     time.sleep(seconds)
@@ -575,6 +578,7 @@ def commands(program: Path, folder: Path, server: Server) -> Iterator[Line]:
 
 def watchers(server: Server) -> Iterator[Line]:
     """A thousand connections with a watch each, like a thousand agents; each event is sent to all of them."""
+    build_loadgen()
     before = server.memory()
     before_s = server.cpu_s()
     report = load(server, "watch", total=100, watchers=MANY, connections=MANY, clients=1)
