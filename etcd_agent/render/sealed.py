@@ -115,7 +115,7 @@ class Opener:
         """
         with suppress(SealError):
             if has_sealed_text(entry.value):
-                return replace(entry, value=self._keyring.open(key, entry.value))
+                return self._open(key, entry)
         return entry
 
     def _attempt(self, snapshot: Snapshot) -> tuple[Snapshot, dict[str, SealedValueError]]:
@@ -131,7 +131,7 @@ class Opener:
                 secrets[key] = known[1]
             elif has_sealed_text(entry.value):
                 try:
-                    secrets[key] = known[1] if known and known[0] == entry else self._open(key, entry)
+                    secrets[key] = self._open(key, entry)
                 except SealError as error:
                     errors[key] = SealedValueError(str(error))
         entries, keys = {**snapshot.entries, **secrets}, frozenset(secrets)
@@ -142,6 +142,8 @@ class Opener:
         return replace(snapshot, entries=entries, opened=snapshot.opened | keys), errors
 
     def _open(self, key: str, entry: Entry) -> Entry:
+        if (known := self._latest.get(key)) and known[0] == entry:
+            return known[1]
         opened = replace(entry, value=self._keyring.open(key, entry.value))
         if len(self._latest) >= _MOST_KEPT:  # Keys that have come and gone.
             self._latest = {}
