@@ -130,6 +130,10 @@ def test_an_accepted_heartbeat_asks_for_no_further_status():
     fleet_programs.heartbeats_cause_no_writes(52)
 
 
+def test_a_host_that_is_always_first_to_see_a_heartbeat_becomes_quiet_too():
+    fleet_programs.heartbeats_cause_no_writes(406)
+
+
 def test_a_key_that_came_with_a_rollback_can_be_deleted_at_once():
     fleet_programs.failovers_come_at_any_time(272)
 

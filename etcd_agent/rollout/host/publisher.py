@@ -41,15 +41,15 @@ class RecordPublisher:
         self._news, self.status_due_at = News.IMPORTANT, math.inf
         is_asked = repeats or records.guidance.refresh not in (0, self._answered_refresh)
         self.has_new_status = is_asked or records.status != written
-        if written is None or is_asked or self._is_awaited or not self.has_new_status:
+        if written is None or is_asked or not self.has_new_status:
             return
         has_other_files = files_hash != self._files_hash
-        self._news = news_in(records.status, written, has_other_files=has_other_files, is_in_pass=is_in_pass)
-        due_at = self._pace.due_at(self._news)
-        if now < due_at and written.is_quiet:
-            self.has_new_status, self.status_due_at = False, due_at
-        elif now < due_at:
+        news = news_in(records.status, written, has_other_files=has_other_files, is_in_pass=is_in_pass)
+        self._news, due_at = News.IMPORTANT if self._is_awaited else news, self._pace.due_at(news)
+        if now < due_at and not written.is_quiet:
             records.note(is_quiet=True)
+        elif now < due_at and not self._is_awaited:
+            self.has_new_status, self.status_due_at = False, due_at
 
     @property
     def _is_awaited(self) -> bool:
