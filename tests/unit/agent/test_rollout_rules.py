@@ -613,6 +613,7 @@ def test_an_undo_of_templates_ends_when_they_are_back_and_names_a_dead_host():
         RolloutPhase.HALTED,
         (dead.name,),
     )
+    assert world.operator.rollout().reason.endswith("all living hosts are in the last good state")
     world.put("/app/b", "colleague")
     for host in world.hosts:
         host.deploy("template 0")

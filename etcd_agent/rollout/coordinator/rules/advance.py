@@ -207,7 +207,7 @@ def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
     helps = _would_promotion_help(stage.tally, obstacle)
     advice, text = decision.command("promote" if helps else "undo"), obstacle.text
     if obstacle.reason is Reason.HOST_DIED and not helps:
-        text += "; start its agent to finish the test, or undo the change"
+        text += "; the test goes on when its agent runs and reaches the store, or you can undo the change"
     if obstacle.reason is Reason.PROBE_FAILS:  # The advice must be harmless for a typo.
         advice = f"{decision.command('undo')} --keys"
         if OLD_IS_REFUSED in text:

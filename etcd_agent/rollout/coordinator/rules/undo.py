@@ -201,9 +201,8 @@ def _show_halted(decision: Decision, cause: str, stuck: Set[str]) -> None:
     else:
         reason = Reason.UNDONE
         own_holds = observed.some_hosts(each for each, status in observed.statuses.items() if status.left_out)
-        state = (
-            f"{own_holds[0]} has rolled back more" if own_holds else "all hosts are in the last good state"
-        )
+        back = f"all {'living hosts' if observed.exposed_dead else 'hosts'} are in the last good state"
+        state = f"{own_holds[0]} has rolled back more" if own_holds else back
         text = f"{cause}; {state}"
     held = [part for part in decision.log.holds if part.rollout == decision.progress.number]
     are_templates = held and all(part.templates for part in held)
