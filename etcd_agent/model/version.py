@@ -124,15 +124,18 @@ class HostVersion:
         """Whether it has urgent keys, or a pattern that names some."""
         return bool(self.resource.urgent_keys or self.resource.rollout.urgent) or self.has_urgent_keys
 
+    @cached_property
+    def _leased(self) -> set[str]:
+        return {key for key, entry in self.entries.items() if entry.leased}
+
     def overrides(self, earlier: HostVersion) -> set[str]:
         """Return the keys that have a lease here, and had a value without a lease in an earlier version.
 
         Such a write may be a person's mistake, unless a plugin knows the key as a program's.
         """
-        leased = (key for key, entry in self.entries.items() if entry.leased and key in earlier.entries)
         return {
             key
-            for key in leased
+            for key in self._leased & earlier.entries.keys()
             if not earlier.entries[key].leased and not is_urgent(key, self.resource.urgent_keys)
         }
 
@@ -140,7 +143,7 @@ class HostVersion:
         """Return the keys with a lease that are new since ``earlier``, except those that a plugin declares as
         urgent.
         """
-        new = (key for key in self.entries.keys() - earlier.entries.keys() if self.entries[key].leased)
+        new = self._leased.difference(earlier.entries)
         return {key for key in new if not is_urgent(key, self.resource.urgent_keys)}
 
     def keys_of_programs(self, earlier: HostVersion) -> set[str]:

@@ -24,6 +24,7 @@ def path_match(key: str, pattern: str) -> bool:
     return matcher(pattern)(key)
 
 
+@lru_cache(maxsize=256)
 def matcher(pattern: str) -> Callable[[str], bool]:
     """``path_match`` for one pattern."""
     head = literals(pattern)[0]

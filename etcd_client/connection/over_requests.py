@@ -6,14 +6,14 @@ from __future__ import annotations
 
 import ssl
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from socket import SHUT_RDWR, SHUT_WR, socket
 from threading import get_native_id
 from time import monotonic
-from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import urlsplit, urlunsplit
 from weakref import WeakSet
 
 import requests
@@ -41,6 +41,9 @@ if TYPE_CHECKING:
 _SURPLUS_S = 20.0
 """A connection that was not needed for so long is closed, if there is another one. Otherwise a client would
 keep as many as in its busiest moment, and each takes a descriptor of the server."""
+_NO_RETRIES = urllib3.Retry(0, read=False)
+_ERRORS = (urllib3.exceptions.HTTPError, OSError, ValueError)
+"""Those of requests are OSErrors. A header with a line break is a ValueError."""
 
 
 def _user() -> int:
@@ -49,6 +52,51 @@ def _user() -> int:
     A thread that began before gevent's patch is still a real one.
     """
     return get_native_id() if "gevent.monkey" in sys.modules else 0
+
+
+class _Route(NamedTuple):
+    """The way to one server: its pool, what a proxy needs before the path, and the usual headers."""
+
+    pool: Any
+    prefix: str
+    headers: Mapping[str, str]
+
+
+class _Session(requests.Session):
+    """A session that prepares each server's route once, which would otherwise be half of a request's time."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.routes: dict[str, _Route] = {}
+
+    def open(self, request: Request) -> urllib3.HTTPResponse:
+        """Send a request, and wait for the head of the answer. Raises one of ``_ERRORS``."""
+        url = urlsplit(request.url)
+        if (origin := f"{url.scheme}://{url.netloc}") not in self.routes:
+            self.routes[origin] = self._route_to(origin)
+        pool, prefix, headers = self.routes[origin]
+        response: urllib3.HTTPResponse = pool.urlopen(
+            request.method,
+            prefix + urlunsplit(("", "", url.path or "/", url.query, "")),
+            body=None if request.method == "GET" else request.body,
+            headers={**headers, **request.headers},
+            timeout=urllib3.Timeout(connect=request.connect_timeout_s, read=request.read_timeout_s),
+            retries=_NO_RETRIES,
+            redirect=False,
+            assert_same_host=False,
+            preload_content=False,
+        )
+        return response
+
+    def _route_to(self, origin: str) -> _Route:
+        prepared = self.prepare_request(requests.Request("GET", origin, {"Content-Type": "application/json"}))
+        adapter: Any = self.get_adapter(origin)
+        pool = adapter.get_connection_with_tls_context(prepared, self.verify, self.proxies)
+        return _Route(pool, adapter.request_url(prepared, self.proxies).rstrip("/"), dict(prepared.headers))
+
+    def close(self) -> None:
+        self.routes.clear()
+        super().close()
 
 
 class RequestsTransport(ForkAware):
@@ -68,7 +116,7 @@ class RequestsTransport(ForkAware):
             # It was asked for by name; a warning for each request would be noise.
             urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
         self._lock = ProcessLock()
-        self._idle: list[tuple[float, requests.Session, int]] = []
+        self._idle: list[tuple[float, _Session, int]] = []
         """With the time of their last use and their ``_user``; the latest is last."""
         self._connections: WeakSet[HTTPConnection] = WeakSet()
         self._closed = False
@@ -78,22 +126,14 @@ class RequestsTransport(ForkAware):
         if request.url.startswith("https:"):
             self._mount(session, self._live_verifier.current())
         try:
-            response = session.request(
-                request.method,
-                request.url,
-                data=None if request.method == "GET" else request.body,
-                headers={"Content-Type": "application/json", **request.headers},
-                timeout=(request.connect_timeout_s, request.read_timeout_s),
-                stream=True,
-                allow_redirects=False,
-            )
-        except requests.RequestException as error:
+            response = session.open(request)
+        except _ERRORS as error:
             self._give_back(session)
             raise self._explained(error, request) from error
         if request.body_timeout_s is not None:
-            # requests has one time limit for head and body. A connection without a socket object is one
+            # urllib3 has one time limit for head and body. A connection without a socket object is one
             # that the server will not keep open: its body then stays under read_timeout_s.
-            sock = getattr(response.raw.connection, "sock", None)
+            sock = getattr(response.connection, "sock", None)
             if sock is not None:
                 sock.settimeout(request.body_timeout_s)
         return _RequestsResponse(response, session, self)
@@ -125,13 +165,13 @@ class RequestsTransport(ForkAware):
     def _reset_in_child(self) -> None:
         self._idle, self._connections = [], WeakSet()
 
-    def _borrow(self) -> requests.Session:
+    def _borrow(self) -> _Session:
         self._notice_fork()
         with self._lock:
             for index in reversed(range(len(self._idle))):
                 if self._idle[index][2] == _user():
                     return self._idle.pop(index)[1]
-        session = requests.Session()
+        session = _Session()
         session.trust_env = False
         session.proxies = self._proxies
         session.verify = not self._tls.insecure_skip_verify
@@ -139,10 +179,11 @@ class RequestsTransport(ForkAware):
         plain.poolmanager.pool_classes_by_scheme = {"http": partial(_PlainPool, note=self._note)}
         return session
 
-    def _mount(self, session: requests.Session, verifier: Verifier) -> None:
+    def _mount(self, session: _Session, verifier: Verifier) -> None:
         """Gives the session the present certificates; its connections with former ones are closed."""
         adapter = session.get_adapter("https://")
         if not isinstance(adapter, TlsAdapter) or adapter.verifier is not verifier:
+            session.routes.clear()
             adapter.close()
             session.mount("https://", TlsAdapter(verifier, self._tls.server_name, self._note))
 
@@ -156,7 +197,7 @@ class RequestsTransport(ForkAware):
         problem = problem_of(error, request, self._tls)
         return found if problem is None else ConnectFailed(problem)
 
-    def _give_back(self, session: requests.Session) -> None:
+    def _give_back(self, session: _Session) -> None:
         surplus = []
         with self._lock:
             now = monotonic()
@@ -169,11 +210,11 @@ class RequestsTransport(ForkAware):
 
 class _RequestsResponse:
     def __init__(
-        self, response: requests.Response, session: requests.Session, transport: RequestsTransport
+        self, response: urllib3.HTTPResponse, session: _Session, transport: RequestsTransport
     ) -> None:
-        self.status = response.status_code
+        self.status = response.status
         self._response = response
-        self._session: requests.Session | None = session
+        self._session: _Session | None = session
         self._transport = transport
 
     def header(self, name: str) -> str:
@@ -181,15 +222,14 @@ class _RequestsResponse:
 
     def read(self) -> bytes:
         try:
-            return self._response.content
-        except (requests.RequestException, urllib3.exceptions.HTTPError, OSError) as error:
+            return self._response.data or b""
+        except _ERRORS as error:
             raise _translated(error) from error
 
     def chunks(self) -> Iterator[bytes]:
-        raw: urllib3.HTTPResponse = self._response.raw
         while True:
             try:
-                chunk = raw.read1(65536, decode_content=True)
+                chunk = self._response.read1(65536)
             except (urllib3.exceptions.HTTPError, OSError) as error:
                 raise _translated(error) from error
             if not chunk:
@@ -198,9 +238,9 @@ class _RequestsResponse:
 
     def abort(self) -> None:
         try:
-            self._response.raw.shutdown()
+            self._response.shutdown()
             # That ends only the reading, which the server does not notice.
-            sock = getattr(self._response.raw.connection, "sock", None)
+            sock = getattr(self._response.connection, "sock", None)
             if sock is not None:
                 sock.shutdown(SHUT_WR)
         except (RuntimeError, ValueError, OSError):
@@ -211,6 +251,7 @@ class _RequestsResponse:
         session, self._session = self._session, None
         if session is not None:
             self._response.close()
+            self._response.release_conn()
             self._transport._give_back(session)
 
 
@@ -224,15 +265,10 @@ def _translated(error: Exception) -> TransportError:
         if (refused := expected_tls(cause)) is not None:
             return refused
         # NewConnectionError covers refusal, no route and name resolution.
-        if isinstance(
-            cause,
-            requests.ConnectTimeout
-            | urllib3.exceptions.ConnectTimeoutError
-            | urllib3.exceptions.NewConnectionError,
-        ):
+        if isinstance(cause, urllib3.exceptions.ConnectTimeoutError | urllib3.exceptions.NewConnectionError):
             return ConnectFailed(text)
     for cause in causes:
-        if isinstance(cause, requests.ReadTimeout | urllib3.exceptions.ReadTimeoutError | TimeoutError):
+        if isinstance(cause, urllib3.exceptions.ReadTimeoutError | TimeoutError):
             return IdleTimeout("no answer within the time allowed")
     for cause in causes:
         if isinstance(cause, ssl.SSLError):

@@ -1,5 +1,5 @@
 """A transport for commands: http only, with the standard library alone, which is there in a third of the time
-that `requests` takes. It needs a third of the CPU for a request, if it keeps connections.
+that `requests` takes. It also needs less CPU time for a request, if it keeps connections.
 """
 
 from __future__ import annotations
