@@ -27,7 +27,7 @@ from etcd_client import Client, ops
 
 MOST_RATIO = 1.1
 _LIMIT_S = 600.0
-_KEYS = 3_000
+_KEYS, _ALONE = 3_000, 300
 _MANY = {**loads.MANY, "total": _KEYS}
 _WATCHERS, _CHANGES = 1_000, 30
 _PASSES, _KEYS_OF_A_PASS = 10, 100
@@ -37,6 +37,8 @@ _RARE_TIMERS = {
     "--heartbeat-interval": "1000",
     "--election-timeout": "10000",
 }
+_REPORTS = '[report]\nenabled = true\nttl = "1h"\n'
+"""Both agents do the same work, whatever their defaults. The lease's timers are rare, as those above."""
 
 Counts = Mapping[str, float]
 """Instructions for one unit of work, by the name of the row."""
@@ -85,7 +87,7 @@ def _load(server: Server, workload: str, **options: object) -> None:
 
 
 def count_server(programs: Path, folder: Path) -> Iterator[tuple[str, float]]:
-    """The rows of a member, each with many clients at once."""
+    """The rows of a member. All but the gateway's have many clients at once."""
     callgrind = Callgrind(folder)
     server = Server(replace(Binary.of(str(programs / "etcd-py")), wrapper=callgrind.command), folder / "data")
     server.flags.update(_RARE_TIMERS)
@@ -102,7 +104,8 @@ def count_server(programs: Path, folder: Path) -> Iterator[tuple[str, float]]:
         yield "txn", count("txn", prefix="txn", **_MANY) / _KEYS
         watch = {"watchers": _WATCHERS, "connections": 100, "total": _CHANGES}
         yield "event", count("watch", prefix="event", **watch) / (_WATCHERS * _CHANGES)
-        yield "gateway put", count("gateway-put", prefix="gateway", clients=100, total=_KEYS) / _KEYS
+        # With many clients, the size of the batches varies so much that counts differ by a third.
+        yield "gateway put", count("gateway-put", prefix="gateway", clients=1, total=_ALONE) / _ALONE
         loads.login(server)
         yield "put of a user", count("put", prefix="user", **_MANY) / _KEYS
     finally:
@@ -118,6 +121,8 @@ def count_agent(programs: Path, folder: Path) -> Iterator[tuple[str, float]]:
         keys = [f"/list/{number:03}" for number in range(_KEYS_OF_A_PASS)]
         client.txn(success=[ops.put(key, "first") for key in keys])
         command = agent_peer.configure_agent(str(programs / "etcd-py-agent"), folder, server.url, "/list")
+        with (folder / "agent.toml").open("a") as settings:
+            settings.write(_REPORTS)
 
         def change(numbers: range) -> None:
             for number in numbers:
