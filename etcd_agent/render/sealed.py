@@ -118,6 +118,10 @@ class Opener:
                 return self._open(key, entry)
         return entry
 
+    def can_open(self, key: str, entry: Entry) -> bool:
+        """Whether the value is not sealed, or this host has the private key that opens it."""
+        return not has_sealed_text(self.comparable(key, entry).value)
+
     def _attempt(self, snapshot: Snapshot) -> tuple[Snapshot, dict[str, SealedValueError]]:
         """Return the snapshot without sealed text, and the error of each key that is left out."""
         for stored, entries, keys in self._recent:  # A pass asks several times.

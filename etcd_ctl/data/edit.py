@@ -83,6 +83,7 @@ def edit(
             if content == old.encode():
                 os.unlink(path)
                 echo("not changed")
+                delivery.after(client, [changeset.KeyChange(to_bytes(key), before.value if before else None)])
                 return
             change = changeset.KeyChange.of(to_bytes(key), content, before)
             delivery.guard(client, [change])

@@ -109,6 +109,8 @@ def edit(
                 revision = _write(client, delivery, changes, note, propose=propose)
             if revision:
                 delivery.after(client, changes, revision)
+        else:
+            delivery.after(client, [KeyChange(name, before.value)])
 
 
 @click.command(short_help="Give a sealed value another key.")

@@ -173,8 +173,8 @@ def reseal(
 ) -> None:
     """Seal the values below PREFIX that have an old key pair for the present pair. No service is reloaded.
 
-    It skips and names each key that does not open, or whose write waits or is stopped: new text could send
-    that value out again. The exit status is then 6.
+    It skips and names each key that does not open, or whose write waits or is stopped, because the other
+    keys would be held with it. The exit status is then 6.
 
     \b
     Examples:
@@ -188,6 +188,7 @@ def reseal(
         stored = {kv.key: kv for kv in client.get_prefix(folder).kvs}
         if not prefix.endswith("/") and (own := client.get(prefix)):
             stored[own.key] = own
+        sealed = [kv for kv in stored.values() if has_sealed_text(kv.value)]
         sealer = _Resealer(client, delivery, stored, Keyring(private_key), pinned_key(public_key))
         if files:
             texts = SealedFiles(files)
@@ -205,7 +206,6 @@ def reseal(
                 texts.write(changed)
             has_changes = bool(changed)
         else:
-            sealed = (kv for kv in stored.values() if has_sealed_text(kv.value))
             planned = (KeyChange.of(kv.key, sealer.line(kv.key, kv.value), kv) for kv in sealed)
             changes = [each for each in planned if each.value != each.old_value]
             if has_changes := bool(changes):
@@ -222,11 +222,12 @@ def reseal(
                         delivery=delivery,
                         in_parts=True,  # Each value stays the same secret.
                     )
-    sealer.fail_if_skipped()
-    if not sealer.has_met_any:  # The prefix or the folder is probably mistyped.
-        raise Failure(f"{files or 'the store'} has no sealed value of {prefix}")
-    if not has_changes:
-        echo("no value has an old key pair")
+        sealer.fail_if_skipped()
+        if not sealer.has_met_any:  # The prefix or the folder is probably mistyped.
+            raise Failure(f"{files or 'the store'} has no sealed value of {prefix}")
+        if not has_changes:
+            echo("no value has an old key pair")
+            delivery.after(client, (KeyChange(kv.key, kv.value) for kv in sealed))
 
 
 class _Resealer:

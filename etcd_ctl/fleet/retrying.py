@@ -72,9 +72,10 @@ def for_commit(
         stopped = [
             each
             for each in stopped
-            if not changed.isdisjoint(each.keys) or (each.failure in failures and is_in_files(each))
+            if not each.keys <= changed
+            and (not changed.isdisjoint(each.keys) or (each.failure in failures and is_in_files(each)))
         ]
-    return _retrying(delivery, [each for each in stopped if not each.keys <= changed])
+    return _retrying(delivery, stopped)
 
 
 def _retrying(delivery: Delivery, stopped: Sequence[StoppedWrite]) -> Delivery:

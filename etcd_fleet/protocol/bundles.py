@@ -96,13 +96,14 @@ class Log:
         return replace(part, changes=tuple(linked(self.writes, part.keys)) or part.changes)
 
 
-def take_writes(log: Log, keys: Keys, rewritten: Set[str]) -> Log:
-    """Return the log updated from the store: new writes are added, and applied or overwritten ones are
-    dropped. `rewritten` has the keys that were overwritten since they were logged. A stop ends when all its
-    suspected values are replaced. A waiting write is released by a new non-urgent write to its part.
+def take_writes(log: Log, keys: Keys, rewritten: Set[str], resealed: Set[str]) -> Log:
+    """Return the log with the store's new writes, and without the applied or overwritten ones. Since it was
+    last updated, the keys `rewritten` have got other values, which ends their stops. The keys `resealed` have
+    got their held secrets again, so the rest of those transactions stays out with them.
     """
     holds = without_keys(log.holds, rewritten | (keys_of(log.holds) - keys.pending))
-    new = writes_to(keys.pending - (log.keys - rewritten), keys)
+    changed = keys.pending - (log.keys - rewritten - resealed)
+    new = [write for write in writes_to(changed, keys) if not resealed >= set(write.keys)]
     alone = {key for write in new if not keys.is_staged(write) for key in write.keys}
     staged = [key for write in new for key in write.keys if key not in alone]
     earlier = [_without(write, alone) for write in log.writes]  # An urgent write waits for no transaction.

@@ -76,13 +76,13 @@ class HostLog:
             urgent=(stable.entries.keys() | newest.entries.keys()) - staged,
             is_one_write=bool(newest.resource.trigger),
         )
-        self.log = bundles.take_writes(self.log, self.keys, self._rewritten_keys())
+        self.log = bundles.take_writes(self.log, self.keys, *self._rewritten_keys())
         self._digests = {key: self._digest(key) for key in self.log.keys}
 
     def _digest(self, key: str) -> str:
-        """Return the hash of the store's value of ``key``, or of its secret if it is sealed."""
+        """Return the hash of the stored value of ``key``, and after a colon that of its sealed secret."""
         entry = self.keys.stored.get(key)
-        return digest_of(entry and self._opener.comparable(key, entry))
+        return ":".join(dict.fromkeys(map(digest_of, (entry, entry and self._opener.comparable(key, entry)))))
 
     def _version_of(self, content: Content) -> HostVersion:
         """Return the keys, values and templates from which these files were rendered.
@@ -119,16 +119,14 @@ class HostLog:
             values[TEMPLATES] = Entry(own_template_name(version.resource).encode(), 0)
         return values
 
-    def _rewritten_keys(self) -> set[str]:
-        """Return the keys of pending writes that have since been overwritten or deleted in the store.
-
-        A put of the same value counts only for an urgent key that was logged together with ordinary keys. The
-        deletion of a stopped urgent key does not count, because its lease may just have ended.
+    def _rewritten_keys(self) -> tuple[set[str], set[str]]:
+        """Return the keys of pending writes that have since been overwritten or deleted in the store, and
+        those whose secrets were only sealed again.
         """
-        stored = self.keys.stored
-        # A hash is that of the sealed text if the value was not opened when it was logged.
-        other = (key for key, logged in self._digests.items() if logged != digest_of(stored.get(key)))
-        rewritten = {key for key in other if self._digests[key] != self._digest(key)}
+        stored, logged = self.keys.stored, {key: it.split(":") for key, it in self._digests.items()}
+        other = {key for key in logged if logged[key][0] != digest_of(stored.get(key))}
+        rewritten = {key for key in other if logged[key][-1] != self._digest(key).split(":")[-1]}
+        resealed = other - rewritten
         # Any put shows that a program still means its value, whatever has become of an earlier transaction.
         tied = filter(self.keys.is_staged, self.log.writes)
         for write in tied:
@@ -136,7 +134,7 @@ class HostLog:
             rewritten.update(key for key in urgent if stored[key].mod_revision > write.revision)
         # When the lease of a stopped write ends, nobody has asked to delete the setting before it.
         leased = keys_of(part for part in self.log.holds if part.is_urgent and part.is_stopped)
-        return rewritten - (leased - stored.keys())
+        return rewritten - (leased - stored.keys()), resealed
 
     # --- what goes out ---
 

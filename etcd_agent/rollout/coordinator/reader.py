@@ -35,6 +35,9 @@ _MOST_COPIES = 20
 """After so many copies of single writes, a subtree is copied as a whole."""
 _MOST_UNREAD_ROOTS = 100
 """Hosts that come and go would otherwise leave the bases of their layers without end."""
+_NOT_COMPARED = (
+    "; the coordinator cannot open the new value, so even a new secret needs `rollout resume --retry`"
+)
 
 
 @dataclass(frozen=True)
@@ -226,7 +229,9 @@ class KeyReader:
             keys = staged  # It is no transaction of an author, so its urgent keys wait for nothing.
         puts = {key: after[key].mod_revision for key in staged if key in after}
         new = self._values.find(puts, (), at=[revision])
-        same = self._unchanged({key: each for key, each in new.items() if key != trigger}, known)
+        same, resealed = self._unchanged({key: each for key, each in new.items() if key != trigger}, known)
+        if (same | resealed).issuperset(staged):  # No other change has to stay out with those secrets.
+            same |= resealed
         leased = [key for key in puts if after[key].leased and self._readers.are_leases_urgent]
         self.log = writes.with_same_values(self.log, {key: puts[key] for key in same}, leased)
         self.log = replace(self.log, revision=max(revision, self.log.revision))
@@ -248,7 +253,14 @@ class KeyReader:
             urgent=tuple(sorted(set(changed).difference(staged))),
             leased=tuple(leased),
         )
-        self.log = writes.with_write(self.log, write)
+        corrected = self._stopped.intersection(new).difference(same, write.restores)
+        unknown = {key for key in corrected if not self._opener.can_open(key, new[key])}
+        self.log = writes.with_write(self.log, write, resealed | unknown)
+        self.log = writes.with_remark(self.log, unknown, _NOT_COMPARED)
+
+    @property
+    def _stopped(self) -> set[str]:
+        return keys_of(part for part in self.log.holds if part.is_stopped)
 
     def _restored(self, new: Entries) -> dict[str, int]:
         """Return the keys with pending writes that ``new`` gives their last good values, each with the
@@ -262,21 +274,21 @@ class KeyReader:
             if each.value == new[key].value and not new[key].leased
         }
 
-    def _unchanged(self, new: Entries, known: Revisions) -> set[str]:
-        """Return the keys in ``new`` that were only put again with the value they had at their revision in
-        ``known``. Adding or removing a lease counts as a change, except for a stopped key. A stopped key also
-        counts as unchanged if its secret was sealed again, or if its old value cannot be found.
+    def _unchanged(self, new: Entries, known: Revisions) -> tuple[set[str], set[str]]:
+        """Return the keys in ``new`` that have the same value as at their revisions in ``known``, and the
+        stopped keys that have the same secret, sealed again. A stopped key is unchanged even if its lease
+        differs, or its old value cannot be found.
         """
         wanted = {key: known[key] for key in new.keys() & known.keys()}
         old = {key: each for key, each in self._seen.items() if wanted.get(key) == each.mod_revision}
         missing = {key: at for key, at in wanted.items() if key not in old}
         old |= self._values.find(missing, self._roots, at={new[key].mod_revision - 1 for key in missing})
-        stopped = keys_of(part for part in self.log.holds if part.is_stopped)
+        stopped, opened = self._stopped, self._opener.comparable
         same = {key for key in old if old[key].value == new[key].value}
         same -= {key for key in same - stopped if old[key].leased != new[key].leased}
-        opened = self._opener.comparable
-        same |= {it for it in stopped & old.keys() if opened(it, old[it]).value == opened(it, new[it]).value}
-        return same | (stopped & wanted.keys() - old.keys())
+        rewritten = stopped & old.keys() - same
+        resealed = {key for key in rewritten if opened(key, old[key]).value == opened(key, new[key]).value}
+        return same | (stopped & wanted.keys() - old.keys()), resealed
 
 
 class Copier:

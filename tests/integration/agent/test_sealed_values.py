@@ -19,7 +19,7 @@ from etcd_agent.apply.files.plan import content_hash
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.model.results import NO_KEYS
-from etcd_client import Client
+from etcd_client import Client, ops
 from etcd_client.sealing import PrivateKey
 from tests.integration.fleet_support import run_agent
 from tests.live import LiveServer
@@ -328,3 +328,29 @@ def test_a_stopped_secret_stays_stopped_when_it_is_sealed_again(host: Host) -> N
     host.seal(NEW)
     host.run("once")
     assert host.login.read_text() == f"password {NEW} app\n"
+
+
+def test_a_transaction_with_a_stopped_secret_stays_out_as_a_whole(host: Host) -> None:
+    before = host.login.read_text()
+    host.seal("FAILS")
+    host.run("once", status=5)
+    key, reloads = "/app/password", host.reloads
+    host.client.txn(success=[ops.put(key, OURS.public.seal(key, "FAILS")), ops.put("/app/login", "ann")])
+    for _ in range(2):
+        run_agent("--config", host.folder / "agent.toml", "once")
+        assert (host.reloads, host.login.read_text()) == (reloads, before)
+    host.seal(NEW)
+    host.run("once")
+    assert host.login.read_text() == f"password {NEW} ann\n"
+
+
+@pytest.mark.parametrize("secret", ["FAILS", NEW])
+def test_a_stopped_secret_is_compared_when_its_key_pair_arrives(host: Host, secret: str) -> None:
+    host.seal("FAILS")
+    host.run("once", status=5)
+    host.seal(secret, OTHER)
+    run_agent("--config", host.folder / "agent.toml", "once")
+    reloads = host.reloads
+    host.add(OTHER)
+    run_agent("--config", host.folder / "agent.toml", "once")
+    assert (host.reloads > reloads) == (NEW in host.login.read_text()) == (secret == NEW)

@@ -122,7 +122,7 @@ def test_a_key_pair_is_replaced_without_a_reload_and_releases_no_stopped_value(s
         fleet.run(name, "secret", "add", new)
     assert "2 changes made" in site.ctl(f"{reseal} --wait")
     assert Keyring(new).open(KEY, site.value()) == OLD.encode() and len(fleet.events) == reloads
-    assert "no value has an old key pair" in site.ctl(reseal)
+    assert re.search("no value has an old key pair\napplied", site.ctl(f"{reseal} --wait"))
     assert "has replaced" in site.ctl(f"revert /app/ --to {good.mod_revision} --yes", status=7)
     with Client(site.url) as client:
         site.ctl(f"revert /app/ --change {client.get(KEY).mod_revision} --yes --wait")
@@ -278,3 +278,71 @@ def test_a_stopped_secret_stays_stopped_when_it_is_sealed_again(site, fleet):
     assert len(fleet.events) > reloads
     site.ctl(f"put {KEY} --seal --wait", NEW)
     runs(fleet, NEW)
+
+
+def commit(site, secret, options="", status=0):
+    """Apply a file that seals the secret anew, and has a plain key beside it."""
+    line = site.ctl(f"secret seal {KEY}", secret).strip()
+    file = write(site, "keys.yaml", f"{KEY}: {line}\n/app/login: ann\n")
+    return site.ctl(f"apply {file} --yes --wait {options}", status=status)
+
+
+def test_a_commit_with_a_stopped_secret_stays_out_as_a_whole(site, fleet):
+    fleet.run("h01", "secret", "add", site.old)
+    site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
+    runs(fleet, "plain")
+    reloads = len(fleet.events)
+    commit(site, f"BAD {NEW}", status=8)
+    assert "/app/login" in site.ctl("rollout status web", status=None) and len(fleet.events) == reloads
+    commit(site, f"BAD {NEW}", "--retry", status=8)
+    assert len(fleet.events) > reloads
+    commit(site, NEW)
+    runs(fleet, NEW)
+
+
+@pytest.fixture
+def keyless(site, tmp_path):
+    """A group whose coordinator, h00, reads other keys and has no private key. A secret is stopped on h01."""
+    with AgentFleet(tmp_path, 2, [site.url]) as fleet:
+        other, own = (tmp_path / f"{name}/conf.d/app.toml" for name in fleet.names)
+        own.write_text(own.read_text().replace("[[template]]", '[[template]]\nmode = "0600"'))
+        other.write_text(other.read_text().replace('"app"', '"other"').replace('"/app"', '"/other"'))
+        (tmp_path / "h00/templates/app.j2").write_text("{{ getv('/other/value') }}\n")
+        fleet.run("h01", "secret", "add", site.old)
+        site.ctl("put /other/value plain")
+        site.ctl(f"put {KEY} --seal", OLD)
+        fleet.start("h00")
+        site.shows("get /_agents/rollout/web/coordinator", "h00")
+        fleet.start("h01")
+        wait_until((tmp_path / "h01/app.conf").exists, lambda: fleet.log("h01"))
+        site.ctl(f"put {KEY} --seal --wait --timeout 20s", OLD)
+        site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
+        yield fleet
+
+
+def test_a_coordinator_without_the_private_key_lets_no_stopped_secret_out(site, keyless):
+    reloads = len(keyless.events)
+    for secret in (f"BAD {NEW}", NEW):
+        said = site.ctl(f"put {KEY} --seal --wait", secret, status=8)
+        assert "cannot open the new value" in said and len(keyless.events) == reloads
+    site.ctl("rollout resume web --retry")
+    wait_until(
+        lambda: keyless.content("h01").startswith(NEW), lambda: site.ctl("rollout status web", "", None)
+    )
+
+
+def test_a_coordinator_without_the_private_key_accepts_a_revert(site, keyless):
+    with Client(site.url) as client:
+        site.ctl(f"revert /app/ --change {client.get(KEY).mod_revision} --yes --wait")
+    site.ctl(f"put {KEY} --seal --wait", NEW)
+
+
+def test_an_edit_without_a_change_does_not_report_a_stopped_value_as_applied(site, fleet, monkeypatch):
+    monkeypatch.setenv("VISUAL", "true")
+    fleet.run("h01", "secret", "add", site.old)
+    edit = f"secret edit {KEY} --private-key {site.old} --wait"
+    for put, command, value in (("put", f"edit {KEY} --wait", "text"), ("put --seal", edit, NEW)):
+        site.ctl(f"{put} {KEY} --wait", f"BAD {value}", status=8)
+        assert "not changed" in site.ctl(command, status=8)
+        site.ctl(f"{put} {KEY} --wait", value)
+        assert "not changed" in site.ctl(command)

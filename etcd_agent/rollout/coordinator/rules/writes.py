@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Set
 from dataclasses import replace
 from itertools import chain
 
@@ -17,17 +17,25 @@ _MOST_WRITES = 40
 """A longer log loses what no undo needs: overwritten values, and stable writes that have changed no file."""
 
 
-def with_write(log: GroupLog, write: Write) -> GroupLog:
-    """Return the log with ``write`` added as pending.
-
-    Stopped values that it overwrites are no longer held, and waiting writes to the same parts are released.
+def with_write(log: GroupLog, write: Write, resealed: Collection[str]) -> GroupLog:
+    """Return the log with ``write`` added as pending. Waiting writes to the same parts are released, and so
+    are the stopped values that it overwrites, except for the secrets that it has only ``resealed``.
     """
     # When the lease of a stopped write ends, nobody has asked to delete the setting before it.
     leased = {key for each in log.pending for key in each.leased if write.values.get(key) == 0}
-    holds = without_keys(log.holds, set(write.keys) - leased)
+    holds = without_keys(log.holds, set(write.keys).difference(leased, resealed))
     return replace(
         log, writes=(*log.writes, write), holds=holds_after(log.holds, holds, write.keys, log.patterns)
     )
+
+
+def with_remark(log: GroupLog, keys: Set[str], remark: str) -> GroupLog:
+    """Return the log with ``remark`` at the end of the cause of each hold of these keys."""
+    holds = (
+        part if keys.isdisjoint(part.keys) else replace(part, cause=part.cause.removesuffix(remark) + remark)
+        for part in log.holds
+    )
+    return replace(log, holds=tuple(holds))
 
 
 def with_same_values(log: GroupLog, puts: Revisions, leased: Collection[str]) -> GroupLog:
