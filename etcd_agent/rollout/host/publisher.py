@@ -41,21 +41,22 @@ class RecordPublisher:
         self._news, self.status_due_at = News.IMPORTANT, math.inf
         is_asked = repeats or records.guidance.refresh not in (0, self._answered_refresh)
         self.has_new_status = is_asked or records.status != written
-        if written is None or is_asked or not self.has_new_status:
+        if written is None or is_asked or self._is_awaited or not self.has_new_status:
             return
         has_other_files = files_hash != self._files_hash
         news = news_in(records.status, written, has_other_files=has_other_files, is_in_pass=is_in_pass)
-        self._news, due_at = News.IMPORTANT if self._is_awaited else news, self._pace.due_at(news)
+        # An urgent status does not wait, but the host that always sees a write first must become quiet too.
+        self._news, due_at = News.IMPORTANT if self.is_urgent else news, self._pace.due_at(news)
         if now < due_at and not written.is_quiet:
             records.note(is_quiet=True)
-        elif now < due_at and not self._is_awaited:
+        elif now < due_at and not self.is_urgent:
             self.has_new_status, self.status_due_at = False, due_at
 
     @property
     def _is_awaited(self) -> bool:
         """Whether the coordinator waits for the next status."""
         guidance, written = self._records.guidance, self._status or HostStatus()
-        return self.is_urgent or bool(guidance.refresh) or guidance.bundle > written.bundle
+        return bool(guidance.refresh) or guidance.bundle > written.bundle
 
     @property
     def _has_recovered(self) -> bool:

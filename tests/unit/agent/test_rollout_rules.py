@@ -224,7 +224,7 @@ def test_a_change_that_kills_its_first_host_goes_no_further():
     victim.is_alive = False
     world.run(100)
     rollout = world.operator.rollout()
-    assert rollout.reason.startswith(f"{victim.name} died while it took the change; start its agent")
+    assert rollout.reason.startswith(f"{victim.name} died while it took the change; the test goes on when")
     assert " undo " in rollout.next, "a promotion would give the change to a second host"
     assert all(each.patience_s for each in find_doubts(*world.operator.look(), {})), "it may be restarting"
     assert not having(world, "new")
