@@ -23,6 +23,8 @@ from etcd_common.expected_answers import NAME, Expectation
 _BEFORE_S = 1.0
 """A request that is slower is left to the rehearsal, so that a site that hangs delays no change."""
 _MOST_REQUESTS = 200
+_SAMPLE = 4
+"""So many requests go to the sites that a rehearsed change leaves alone."""
 _TRIES = 3
 
 
@@ -45,6 +47,7 @@ class _Memory:
     intent: Intent = Intent()
     before: tuple[Sites, dict[Request, Answer]] | None = None
     failed_revision: int | None = None
+    can_rehearse: bool = False
 
 
 _memories: defaultdict[str, _Memory] = defaultdict(_Memory)
@@ -53,6 +56,11 @@ _memories: defaultdict[str, _Memory] = defaultdict(_Memory)
 def note_change(resource: Resource, intent: Intent) -> None:
     """Remember the details of the resource's coming change for the health check in ``problems``."""
     _memories[resource.name].intent = intent
+
+
+def note_rehearsal(resource: Resource, *, was_possible: bool) -> None:
+    """Remember whether this host can rehearse the resource's changes."""
+    _memories[resource.name].can_rehearse = was_possible
 
 
 def problems(resource: Resource, applied: Applied, sites: Sites) -> list[Problem]:
@@ -68,6 +76,11 @@ def problems(resource: Resource, applied: Applied, sites: Sites) -> list[Problem
     if not applied.changed and memory.failed_revision != applied.revision:
         planned = Change(old=sites, new=intent.sites or sites, expected=intent.expected)
         requests = requests_of(planned, intent.changed)
+        # The rehearsal shows what happens to the other sites, as long as their backends stay the same.
+        if memory.can_rehearse and set() < set(intent.changed) <= sites.site_files & planned.new.site_files:
+            others = [it for it in requests if sites.requests.get(it) not in (None, *intent.changed)]
+            spared = set(others[_SAMPLE:])
+            requests = [it for it in requests if it not in spared]
         memory.before = sites, _ask(sites, requests[:_MOST_REQUESTS], _BEFORE_S)
         return []
     if memory.before is None or intent.is_waived:

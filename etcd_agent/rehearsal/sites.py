@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -169,6 +169,8 @@ class Sites:
     """Whether anyone would get the file at the request's path, if it existed."""
     password_files: Callable[[], Collection[str]] = tuple
     """Returns the real paths of the files that the server's workers open for a login."""
+    site_files: Set[str] = frozenset()
+    """The real paths of the files that define sites, and nothing that other sites could use."""
     unasked: Sequence[str] = ()
     """The sites and locations for which no request is known."""
 

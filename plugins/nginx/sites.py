@@ -96,6 +96,11 @@ def _sites_in(configuration: Configuration) -> rehearsing.Sites:
         limits_of=choice.limits_of,
         looks_for_file=choice.looks_for_file,
         backends=dict(_backends(configuration)),
+        site_files={
+            file.real
+            for file in configuration.files.values()
+            if {(it.name, it.is_block) for it in file.statements if it.parent is None} == {("server", True)}
+        },
         unasked=list(dict.fromkeys(unasked)),
     )
 

@@ -98,6 +98,7 @@ class Rehearser:
         try:
             return self._rehearse(plan, secret, is_return=is_return, declares=declares)
         except NoRehearsalError as error:
+            live.note_rehearsal(self.resource, was_possible=False)
             line = f"none, because {error}; the answers are only compared after the reload"
             logger.info("%s: rehearsal: %s", self.resource.name, line)
             return Report(lines=(line,))
@@ -126,7 +127,9 @@ class Rehearser:
         text = b"\n".join(public)
         url_of = partial(_public_url, text if secret and not self.is_unreviewed else None)
         advice = self._advice_on_edits(plan, secret if self.is_unreviewed else ())
-        return rehearse(change, old, new, self.resource.check.timeout_s, url_of, text, advice)
+        report = rehearse(change, old, new, self.resource.check.timeout_s, url_of, text, advice)
+        live.note_rehearsal(self.resource, was_possible=True)
+        return report
 
     def _advice_on_edits(self, plan: Plan, unseen: Collection[str]) -> str:
         """Return advice to commit or drop the manual edits that the plan overwrites; "" if there are none.

@@ -207,6 +207,20 @@ def test_the_real_server_is_asked_for_a_new_location(nginx):
     assert ".expected" not in said and (nginx.files / "conf.d/api.conf").read_text() == good
 
 
+def test_the_change_of_one_site_asks_few_other_sites_if_it_is_rehearsed(nginx, lost):
+    log, names = nginx.folder / "asked", [f"s{number}.test" for number in range(30)]
+    files = {f"conf.d/{name}.conf": nginx.site(f"access_log {log}; return 200;", name) for name in names}
+    assert nginx.merge(files)[0] == 0
+
+    def requests_for(addition):
+        log.write_text("")
+        assert nginx.merge({"conf.d/s29.test.conf": files["conf.d/s29.test.conf"] + addition})[0] == 0
+        return log.read_text().count("\n")
+
+    assert (0 < requests_for("# a comment\n") < len(names)) == (lost != 5)
+    assert requests_for("gzip on;\n") >= len(names), "this line is for all sites"
+
+
 def test_a_new_location_need_not_refuse_what_the_backend_of_another_does(nginx):
     start_backend(nginx, 401)
     text = nginx.site(f"location / {{ proxy_pass http://127.0.0.1:{nginx.dead}; }}", "login.test")
