@@ -74,8 +74,8 @@ class NewRules:
             raise
         if inherited and (kept := self._keep(inherited, plan)):
             plan = kept
-        elif plan.refusals and self._is_ordinary_change(plan):
-            raise RenderError(plan.refusals[0])
+        elif plan.refusals and self._is_ordinary_change() and (refusals := self._refusals_in_force(plan)):
+            raise RenderError(refusals[0])
         for refusal in plan.refusals:
             plan = _with_refusal(plan, refusal)
         return plan
@@ -104,10 +104,12 @@ class NewRules:
         Returns None if ``plan`` differs from what this release first rendered for them. Then an urgent key, a
         DNS answer or the like has really changed. A heartbeat that affects no file does not count.
         """
-        first = inherited.renderings.get(self._name) or self._rendering_of_applied_keys(plan)
+        first = inherited.renderings.get(self._name)
+        if not first and (earlier := self._plan_of_applied_keys(plan)):
+            first = earlier.target.hash
         if first != plan.target.hash:
             return None
-        inherited = replace(inherited, renderings={**inherited.renderings, self._name: first})
+        inherited = replace(inherited, renderings={**inherited.renderings, self._name: plan.target.hash})
         if plan.target.hash == inherited.hash:
             return replace(plan, inherited=inherited)
         if (kept := self._with_files_on_disk(inherited)) is None:
@@ -122,18 +124,16 @@ class NewRules:
         )
         return replace(kept, warnings=(fit_for_all(warning), *kept.warnings), next_change=NextChange.REWRITES)
 
-    def _rendering_of_applied_keys(self, plan: Plan) -> str:
-        """Return the hash of the files that this release renders from the last applied values; "" if it is
-        unknown.
-        """
+    def _plan_of_applied_keys(self, plan: Plan) -> Plan | None:
+        """Return the plan that this release makes of the last applied values; None if it is unknown."""
         if not self._changed_keys:
-            return plan.target.hash
+            return plan
         if self._applied is None:
-            return ""
+            return None
         try:
-            return self.render_plan(self.snapshot.with_entries(self._applied.entries, checked=())).target.hash
+            return self.render_plan(self.snapshot.with_entries(self._applied.entries, checked=()))
         except AgentError:
-            return ""
+            return None
 
     def _with_files_on_disk(self, inherited: Inherited | None) -> Plan | None:
         """Return a plan that keeps the files on disk as they are.
@@ -177,17 +177,25 @@ class NewRules:
 
     # What has changed since the files on disk were made.
 
-    def _is_ordinary_change(self, plan: Plan) -> bool:
-        """Whether the plan is a normal change, which a plugin may refuse.
+    def _is_ordinary_change(self) -> bool:
+        """Whether this is a normal change, which a plugin may refuse.
 
         That is the first apply, or a change of the templates, the resource file or a key that is not urgent.
         A forced apply, a return to earlier values and a change of only urgent keys are not.
         """
         if self.override is not Override.NONE:
             return False
-        if not self._on_disk.hash:
-            return True
-        return bool(plan.actions) and (self._has_staged_change() or self._is_edited())
+        return not self._on_disk.hash or self._has_staged_change() or self._is_edited()
+
+    def _refusals_in_force(self, plan: Plan) -> list[str]:
+        """Return the plan's refusals. If it changes no file, return only those that its new keys cause.
+
+        Such a key must not be accepted, because the next change would be refused in its place.
+        """
+        if plan.actions or not self._on_disk.hash:
+            return list(plan.refusals)
+        earlier = self._plan_of_applied_keys(plan) or plan
+        return [refusal for refusal in plan.refusals if refusal not in earlier.refusals]
 
     def _has_staged_change(self) -> bool:
         """Whether any key that is not urgent has changed since the files on disk were written."""

@@ -11,8 +11,21 @@ from etcd_agent.errors import Message
 _warnings: ContextVar[list[str]] = ContextVar("warnings")
 
 
-def warn(line: str) -> None:
-    """Warn from a function in a template. The files are still applied, and the status shows the line."""
+class UnreadKey(str):
+    """A warning that ``key`` has no effect on the files."""
+
+    key: str
+
+
+def warn(line: str, *, unread: str = "") -> None:
+    """Warn from a function in a template. The files are still applied, and the status shows the line.
+
+    If the line says that a key has no effect, give its full name as ``unread``. ``put --wait`` then fails if
+    no other resource reads that key.
+    """
+    if unread:
+        line = UnreadKey(line)
+        line.key = unread
     _warnings.get([]).append(line)
 
 

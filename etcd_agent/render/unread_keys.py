@@ -10,6 +10,7 @@ import heapq
 from collections.abc import Mapping, Sequence
 
 from etcd_agent.model.key_use import KeyUse
+from etcd_agent.model.omissions import UnreadKey
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource
 from etcd_agent.render.render_cache import Output, Rendered
@@ -24,8 +25,8 @@ _NEWEST_KEYS = 10
 def key_use(resource: Resource, entries: Mapping[str, Entry], templates: Sequence[Rendered]) -> KeyUse:
     """Return the number of the resource's keys, and which of the newest ones no template has read.
 
-    Keys with a lease are ignored. No key is reported as unread if the reads cannot be known, as with copied
-    files.
+    Keys with a lease are ignored. If the reads cannot be known, as with copied files or a plugin's function,
+    only the keys that a plugin has named are unread.
     """
     if resource.trigger:  # Its files do not follow single keys.
         return KeyUse()
@@ -33,10 +34,11 @@ def key_use(resource: Resource, entries: Mapping[str, Entry], templates: Sequenc
     outputs = [output for each in templates for output in each.outputs.values()]
     # A plugin may read any key in its other hooks, and a copy records nothing.
     is_unknown = resource.has_whole_files or any(each.subtrees is None or each.has_plugin for each in outputs)
-    if not templates or is_unknown:
-        return KeyUse(key_count=len(lasting))
-    reading = _Reading(resource, entries, outputs)
     newest = heapq.nlargest(_NEWEST_KEYS, lasting, key=lambda key: entries[key].mod_revision)
+    if not templates or is_unknown:
+        named = {line.key for each in outputs for line in each.file.warnings if isinstance(line, UnreadKey)}
+        return KeyUse(key_count=len(lasting), unread=tuple(sorted(named.intersection(newest))))
+    reading = _Reading(resource, entries, outputs)
     return KeyUse(key_count=len(lasting), unread=tuple(sorted(key for key in newest if not reading.has(key))))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from functools import partial
 
 from etcd_agent import View, follows_keys, refuse_change, warn
 
@@ -59,11 +60,8 @@ def included_servers(view: View, top: str) -> list[Row]:
         for child in (each for each in view.ls(top) if each != "servers"):
             key = view.absolute(top if view.exists(top) and child == name else f"{top}/{child}")
             # Another host may generate the whole block from the same keys. No host reads an unknown name.
-            object_to = (
-                warn
-                if child in (fields.UPSTREAM if folder == "/upstreams" else fields.STREAM)
-                else refuse_change
-            )
+            is_known = child in (fields.UPSTREAM if folder == "/upstreams" else fields.STREAM)
+            object_to = partial(warn, unread=key) if is_known else refuse_change
             object_to(f"key {key} has no effect on the block of {name} in your own file; only servers/ID has")
     return list(rows([*_servers(found), *(keys.extra(top) if folder == "/upstreams" else ())], depth=1))
 

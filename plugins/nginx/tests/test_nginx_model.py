@@ -382,6 +382,15 @@ def test_a_mistyped_key_of_an_own_upstream_is_refused(name: str, is_refused: boo
     assert [isinstance(line, Refusal) for line in file.warnings] == [is_refused]
 
 
+def test_a_key_without_effect_on_an_own_upstream_is_reported_as_unread() -> None:
+    contents = '{% set upstream = "/upstreams/app" %}{% include "nginx:servers.inc" %}'
+    own = resource_of("nginx", templates=(Template("own", "/x", contents=contents),))
+    renderer, functions, cache = renderer_of("nginx"), functions_of("nginx", own), RenderCache()
+    snapshot = snapshot_of({"/upstreams/app/servers/a": "a:1", "/upstreams/app/method": "least_conn"})
+    cache.render(own, snapshot, lambda *given: renderer.render_changes(*given[:2], functions, given[2]))
+    assert key_use(own, *cache.latest(own)).unread == ("/upstreams/app/method",)
+
+
 def directives(text: str) -> Iterator[str]:
     """The first word of every directive, as nginx reads them."""
     return (each.name for each in nginx_module("grammar").statements(text))

@@ -221,6 +221,21 @@ def test_a_refusal_stops_an_ordinary_change_but_no_failover(tmp_path):
     assert host.seen[:2] == ("new weak c\n", 2)
 
 
+def test_a_new_refusal_stops_its_own_write_although_no_file_changes(tmp_path):
+    def same_text(value):
+        if value.startswith("typo"):
+            refuse_change("the value has a typo")
+        return "same"
+
+    host = Host(tmp_path).upgrade(same_text)
+    host.put(value="good").run()
+    with pytest.raises(RenderError, match="the value has a typo"):
+        host.put(value="typo").run()
+    host.run(force=True)
+    assert host.put(value="typo again").run().kind == "unchanged"
+    assert host.seen == ("same a\n", 2, "refused")
+
+
 def test_a_refusal_stops_first_files(tmp_path, monkeypatch):
     monkeypatch.setattr(Plugin, "form", staticmethod(refusing))
     with pytest.raises(RenderError, match="the value is weak"):
