@@ -323,14 +323,14 @@ class FleetGate:
             self._take_assignment(events[-1].kv if events[-1].kind is EventKind.PUT else None)
 
     def _take_assignment(self, kv: KeyValue | None) -> None:
-        """Give the member its assignment, wake the passes that wait, and plan a campaign if it has none."""
+        """Give the member its assignment, wake the passes that wait, and plan a campaign if one is due."""
         if previous := self._member.assignment:
             self._group_size = previous.members
         self._member.take_assignment(kv)
         if self._member.assignment is None:
             self._campaign_at = time.monotonic() + _campaign_delay_s(previous)
         else:
-            self._campaign_at = _NEVER
+            self._campaign_at = time.monotonic() if self._member.assignment.takes_over else _NEVER
         self._has_campaigned = False
         self._lock.notify_all()
         self._tick_needed.set()
@@ -378,7 +378,8 @@ class FleetGate:
         if time.monotonic() < self._campaign_at or member.is_closed:
             return
         if self._coordinator is None or not self._coordinator.is_alive():
-            won = Coordinator.campaign(self._client, self._config)
+            is_asked = member.assignment is not None and member.assignment.takes_over
+            won = Coordinator.campaign(self._client, self._config, is_asked=is_asked)
             self._coordinator = CoordinatorThread(self._client, won, time.time) if won else None
         if self._has_campaigned:
             # There is a coordinator, and still no assignment: someone may have deleted this host's records.

@@ -234,7 +234,7 @@ class Undo:
         user declines. Raises KeysNotRestored if a safety check or a missing permission prevents the write.
         """
         if not changes:
-            echo("no key without a lease differs from the last good state")
+            echo("no key was put back: each has its last good value, a lease, or a later write")
             return True
         write = Write(changes, [Override.FORCE] * self.is_forced, is_restore=True)
         try:

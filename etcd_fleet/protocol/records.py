@@ -403,6 +403,8 @@ class Assignment(SparseRecord):
     protocol: int = 0
     guidance: Mapping[str, Guidance] = field(default_factory=dict, kw_only=True)
     """The guidance for each resource that needs any."""
+    takes_over: bool = field(default=False, kw_only=True)
+    """The member is to replace the coordinator, which cannot open a sealed value that the member reads."""
 
     @property
     def members(self) -> int:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import shlex
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
@@ -42,6 +42,7 @@ from etcd_fleet.protocol.group_log import MOST_BYTES, Base, GroupLog, pack
 from etcd_fleet.protocol.paths import Paths, host_key
 from etcd_fleet.protocol.records import PROTOCOL, UNDO_DEPTH, Assignment, Member
 from etcd_fleet.protocol.reports import hosts_of
+from etcd_fleet.protocol.subtrees import subtree_of, within
 from etcd_fleet.state.batches import batches
 from etcd_fleet.state.group import Group
 from etcd_fleet.state.policies import policy_in
@@ -77,6 +78,8 @@ class _Reading:
     retries: Mapping[str, int] = field(default_factory=dict)
     logged_at: float = -math.inf
     undo_revision: int = 0
+    successor: str = ""
+    """The member that must become the coordinator, so that the new writes can be logged."""
 
 
 class Coordinator:
@@ -108,12 +111,15 @@ class Coordinator:
 
     @classmethod
     def campaign(
-        cls, client: Client, config: AgentConfig, *, only_against_old: bool = False
+        cls, client: Client, config: AgentConfig, *, only_against_old: bool = False, is_asked: bool = False
     ) -> Coordinator | None:
-        """Become the coordinator if the group has none, or an old one. Returns None otherwise."""
+        """Become the coordinator if the group has none, an old one, or one that has asked this host to take
+        over. Returns None otherwise.
+        """
         key = Paths(config.rollout.prefix, config.rollout.group).coordinator
         incumbent = client.get(key)
-        if only_against_old if incumbent is None else load(Member, incumbent.value).protocol >= PROTOCOL:
+        is_current = incumbent is not None and load(Member, incumbent.value).protocol >= PROTOCOL
+        if only_against_old if incumbent is None else is_current and not is_asked:
             return None
         lease = client.lease(max(1, round(min(_TTL_S, config.rollout.lease_ttl_s, config.report.ttl_s))))
         try:
@@ -159,6 +165,8 @@ class Coordinator:
             self._copy_values(decision)
         self._plan_next_step(decisions.values())
         assignments = assignments_of(self.group, decisions, self._published)
+        for member in assignments.keys() & {each.successor for each in self._readings.values()}:
+            assignments[member] = replace(assignments[member], takes_over=True)
         operations = [*self._record_writes(decisions.values()), *self._assignment_writes(assignments)]
         if self.group.protocol < PROTOCOL and not self.group.old_members:
             operations.append(ops.put(self._paths.protocol, str(PROTOCOL)))
@@ -227,7 +235,7 @@ class Coordinator:
         statuses = [each for each in group.living(resource).values() if not each.is_v2]
         causes: set[object] = {(name, it.name) for each in statuses for name, it in each.subtrees.items()}
         causes.add(group.revision_of(self._paths.refresh))
-        is_migrating = migration.is_due(group, resource)
+        is_migrating, reading.successor = migration.is_due(group, resource), ""
         if not statuses or (causes <= reading.causes and not state.log.error):
             return state.log, state.bases
         values = self._values(resource, min(each.policy.last_good_prefix for each in statuses))
@@ -250,6 +258,9 @@ class Coordinator:
                     break
             else:
                 return replace(state.log, error=_TOO_LARGE), state.bases
+            if successor := self._successor_for(resource, reader.uncompared):
+                reading.successor = successor
+                return state.log, state.bases
             log, bases = fitted
             reading.retries = read_retries(self._client, revision)  # This decision may stop their writes.
         except PermissionDenied as error:
@@ -257,6 +268,19 @@ class Coordinator:
         reading.causes = causes
         reading.logged_at = now if log.pending != state.log.pending else reading.logged_at
         return log, bases
+
+    def _successor_for(self, resource: str, uncompared: Collection[str]) -> str:
+        """Return a member that reads a sealed key which this host cannot open, and so has its private key.
+
+        Returns "" if there is none, or if this host reads such a key too, because two hosts that lack the
+        private key would otherwise take turns for ever.
+        """
+        readers = {
+            self.group.members[member].host: member
+            for member, status in (self.group.living(resource) if uncompared else {}).items()
+            if within(dict.fromkeys(uncompared), [subtree_of(name).root for name in status.subtrees])
+        }
+        return "" if self._host in readers else min(readers.values(), default="")
 
     def _compare_after_undo(
         self, resource: str, reading: _Reading, log: GroupLog, bases: Mapping[str, Base]

@@ -35,9 +35,6 @@ _MOST_COPIES = 20
 """After so many copies of single writes, a subtree is copied as a whole."""
 _MOST_UNREAD_ROOTS = 100
 """Hosts that come and go would otherwise leave the bases of their layers without end."""
-_NOT_COMPARED = (
-    "; the coordinator cannot open the new value, so even a new secret needs `rollout resume --retry`"
-)
 
 
 @dataclass(frozen=True)
@@ -104,6 +101,8 @@ class KeyReader:
         self.log, self.bases = log, {root: bases[root] for root in bases.keys() & readers.patterns.keys()}
         self._client, self._values, self._readers, self._seen = client, values, readers, seen
         self._opener, self._most_steps = opener, most_steps
+        self.uncompared: set[str] = set()
+        """The stopped keys whose new values count as corrections, because this host cannot open them."""
 
     @cached_property
     def _roots(self) -> list[str]:
@@ -230,13 +229,11 @@ class KeyReader:
         puts = {key: after[key].mod_revision for key in staged if key in after}
         new = self._values.find(puts, (), at=[revision])
         same, resealed = self._unchanged({key: each for key, each in new.items() if key != trigger}, known)
-        if (same | resealed).issuperset(staged):  # No other change has to stay out with those secrets.
-            same |= resealed
         leased = [key for key in puts if after[key].leased and self._readers.are_leases_urgent]
-        self.log = writes.with_same_values(self.log, {key: puts[key] for key in same}, leased)
+        self.log = writes.with_same_values(self.log, {key: puts[key] for key in same | resealed}, leased)
         self.log = replace(self.log, revision=max(revision, self.log.revision))
         self._seen |= new
-        if same.issuperset(staged):
+        if (same | resealed).issuperset(staged):
             return
         changed, earlier = sorted(set(keys) - same), revisions_of(before) | known
         about = find_writes(self._client, [(changed[0], revision)]).get((changed[0], revision))
@@ -254,9 +251,8 @@ class KeyReader:
             leased=tuple(leased),
         )
         corrected = self._stopped.intersection(new).difference(same, write.restores)
-        unknown = {key for key in corrected if not self._opener.can_open(key, new[key])}
-        self.log = writes.with_write(self.log, write, resealed | unknown)
-        self.log = writes.with_remark(self.log, unknown, _NOT_COMPARED)
+        self.uncompared |= {key for key in corrected if not self._opener.can_open(key, new[key])}
+        self.log = writes.with_write(self.log, write, resealed)
 
     @property
     def _stopped(self) -> set[str]:

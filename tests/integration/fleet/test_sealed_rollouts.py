@@ -280,10 +280,10 @@ def test_a_stopped_secret_stays_stopped_when_it_is_sealed_again(site, fleet):
     runs(fleet, NEW)
 
 
-def commit(site, secret, options="", status=0):
+def commit(site, secret, options="", status=0, beside="/app/login: ann"):
     """Apply a file that seals the secret anew, and has a plain key beside it."""
     line = site.ctl(f"secret seal {KEY}", secret).strip()
-    file = write(site, "keys.yaml", f"{KEY}: {line}\n/app/login: ann\n")
+    file = write(site, "keys.yaml", f"{KEY}: {line}\n{beside}\n")
     return site.ctl(f"apply {file} --yes --wait {options}", status=status)
 
 
@@ -320,15 +320,20 @@ def keyless(site, tmp_path):
         yield fleet
 
 
-def test_a_coordinator_without_the_private_key_lets_no_stopped_secret_out(site, keyless):
-    reloads = len(keyless.events)
-    for secret in (f"BAD {NEW}", NEW):
-        said = site.ctl(f"put {KEY} --seal --wait", secret, status=8)
-        assert "cannot open the new value" in said and len(keyless.events) == reloads
-    site.ctl("rollout resume web --retry")
-    wait_until(
-        lambda: keyless.content("h01").startswith(NEW), lambda: site.ctl("rollout status web", "", None)
-    )
+@pytest.mark.parametrize("beside", ["", "/app/login: ann"])
+def test_a_coordinator_without_the_private_key_lets_no_stopped_secret_out(site, keyless, beside):
+    reloads, good = len(keyless.events), keyless.content("h01")
+    commit(site, f"BAD {NEW}", status=8, beside=beside)
+    assert len(keyless.events) == reloads
+    advice = re.search(r"next: etcd-pyctl (.*)", site.said.rpartition("is held")[2])[1]
+    assert "1 key put back" in site.ctl(advice)
+    site.ctl("rollout status web --wait")
+    assert Keyring(site.old).open(KEY, site.value()) == OLD.encode() and keyless.content("h01") == good
+
+
+def test_a_coordinator_without_the_private_key_lets_a_correction_out(site, keyless):
+    site.ctl(f"put {KEY} --seal --wait", NEW)
+    assert keyless.content("h01").startswith(NEW)
 
 
 def test_a_coordinator_without_the_private_key_accepts_a_revert(site, keyless):

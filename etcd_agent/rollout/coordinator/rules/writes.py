@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Set
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from itertools import chain
 
@@ -27,15 +27,6 @@ def with_write(log: GroupLog, write: Write, resealed: Collection[str]) -> GroupL
     return replace(
         log, writes=(*log.writes, write), holds=holds_after(log.holds, holds, write.keys, log.patterns)
     )
-
-
-def with_remark(log: GroupLog, keys: Set[str], remark: str) -> GroupLog:
-    """Return the log with ``remark`` at the end of the cause of each hold of these keys."""
-    holds = (
-        part if keys.isdisjoint(part.keys) else replace(part, cause=part.cause.removesuffix(remark) + remark)
-        for part in log.holds
-    )
-    return replace(log, holds=tuple(holds))
 
 
 def with_same_values(log: GroupLog, puts: Revisions, leased: Collection[str]) -> GroupLog:
