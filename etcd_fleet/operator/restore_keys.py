@@ -73,6 +73,9 @@ def writes_after(state: ResourceState, resource: str, to: int) -> list[Write]:
     """
     rollouts = [each for each in rollouts_after(state.rollouts(), resource, to) if each.is_open_or_completed]
     stopped = [change for part in state.log.holds if part.rollout > to for change in part.changes]
+    held = {key for change in stopped for key in change.keys}
+    # A later write has a key that is still held if it has sealed the same secret again.
+    stopped += (write for write in state.log.pending if not held.isdisjoint(write.keys))
     listed = [change for each in rollouts for change in each.changes] + stopped
     is_cut = any(each.is_cut for each in rollouts)
     writes = [write for write in state.log.writes if write.rollout > to or not write.stable]

@@ -18,6 +18,7 @@ from tests.waiting import wait_until
 
 KEY = "/app/value"
 OLD, NEW = "hunter-one", "opensesame"
+LOGIN = "/app/login: ann"
 
 
 class Site:
@@ -280,7 +281,7 @@ def test_a_stopped_secret_stays_stopped_when_it_is_sealed_again(site, fleet):
     runs(fleet, NEW)
 
 
-def commit(site, secret, options="", status=0, beside="/app/login: ann"):
+def commit(site, secret, options="", status=0, beside=LOGIN):
     """Apply a file that seals the secret anew, and has a plain key beside it."""
     line = site.ctl(f"secret seal {KEY}", secret).strip()
     file = write(site, "keys.yaml", f"{KEY}: {line}\n{beside}\n")
@@ -320,14 +321,19 @@ def keyless(site, tmp_path):
         yield fleet
 
 
-@pytest.mark.parametrize("beside", ["", "/app/login: ann"])
-def test_a_coordinator_without_the_private_key_lets_no_stopped_secret_out(site, keyless, beside):
+@pytest.mark.parametrize(("beside", "has_ended"), [("", False), (LOGIN, False), (LOGIN, True)])
+def test_a_coordinator_without_the_private_key_lets_no_stopped_secret_out(site, keyless, beside, has_ended):
+    if has_ended:  # The stopped write outlasts its rollout.
+        site.ctl("rollout undo web --resource app --yes --no-keys")
+        site.ctl("rollout resume web", status=None)
+        site.ctl("put /app/later 1")
     reloads, good = len(keyless.events), keyless.content("h01")
-    commit(site, f"BAD {NEW}", status=8, beside=beside)
+    said = commit(site, f"BAD {NEW}", status=8, beside=beside)
     assert len(keyless.events) == reloads
-    advice = re.search(r"next: etcd-pyctl (.*)", site.said.rpartition("is held")[2])[1]
-    assert "1 key put back" in site.ctl(advice)
+    advice = re.search(r"next: etcd-pyctl (.*)", said)[1]
+    site.ctl(advice)
     site.ctl("rollout status web --wait")
+    assert not site.value("/app/login"), "the commit is dropped as a whole"
     assert Keyring(site.old).open(KEY, site.value()) == OLD.encode() and keyless.content("h01") == good
 
 
