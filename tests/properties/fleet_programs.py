@@ -156,6 +156,32 @@ def a_steady_writer_starves_nobody(seed):
     assert world.values("weight") == before, "a halt does not stop the rollout"
 
 
+def the_last_write_of_a_burst_follows_at_once(seed):
+    """Heartbeats have made the hosts quiet, and no command asks them for their statuses."""
+    world = new_group(seed)
+    world.put("/app/a", "good")
+    rollout_s = world.time_until(world.operator.is_applied, 300) + 10
+    for key, seconds in (("/app/heartbeat", 40), ("/app/weight", 40)):
+        world.keep_writing(key, 2)
+        world.run(seconds)
+    world.writes_at, last = math.inf, world.keys["/app/weight"]
+    world.time_until(lambda: len(set(world.values("weight"))) == 1, 2 * rollout_s)
+    assert world.time_until(lambda: last in world.values("weight"), 25) <= 25, "the next rollout is late"
+
+
+def a_write_during_an_undo_follows_at_once(seed):
+    world = new_group(seed)
+    world.keep_writing("/app/heartbeat", 2)
+    world.run(40)
+    world.writes_at = math.inf
+    world.put("/app/a", "unwanted")
+    world.time_until(lambda: world.keys["/app/a"] in world.reached, 30)
+    assert world.operator.undo(keys=False)
+    world.run(STEP_S)
+    world.put("/app/b", "good")
+    assert world.time_until(lambda: world.keys["/app/b"] in world.values("b"), 25) <= 25, "the write is late"
+
+
 def a_steady_writer_spreads_no_mistake(seed):
     world, rollout_s = with_steady_writer(seed)
     old, mistake = world.keys["/app/a"], world.random.choice(("fails", "undone", "keys undone", "corrected"))

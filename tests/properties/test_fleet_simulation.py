@@ -25,6 +25,7 @@ from etcd_agent.rollout.coordinator.rules import (
 )
 from etcd_agent.rollout.coordinator.rules.admission import Admission
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of
+from etcd_agent.rollout.host import parts
 from etcd_agent.rollout.host.own_records import OwnRecords
 from etcd_agent.rollout.host.quiet import StatusPace
 from etcd_client import ops
@@ -128,6 +129,12 @@ def test_programs_write_keys(story, seed):
 
 def test_an_accepted_heartbeat_asks_for_no_further_status():
     fleet_programs.heartbeats_cause_no_writes(52)
+
+
+def test_quiet_hosts_are_told_of_the_writes_that_have_waited_for_a_rollout(monkeypatch):
+    monkeypatch.setattr(parts, "_HEALTH_EVERY_S", 600)  # A health check would make them look by chance.
+    fleet_programs.the_last_write_of_a_burst_follows_at_once(1)
+    fleet_programs.a_write_during_an_undo_follows_at_once(0)
 
 
 def test_a_host_that_is_always_first_to_see_a_heartbeat_becomes_quiet_too():

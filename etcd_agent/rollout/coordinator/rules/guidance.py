@@ -50,7 +50,10 @@ def _bundle_to_read(decision: Decision, member: str, *, is_asked: bool) -> int:
         # Only puts show that: after a compaction, a deletion is logged at a later revision than its own.
         puts = (at for write in observed.carried_for(member) for at in write.values.values())
         comes_by_itself = max(puts, default=0) > seen
-        is_awaited = decision.progress.is_open or is_asked or decision.context.rested_s >= _BATCH_S
+        # A write that is older than the rollout's record has waited for it, and no further one need come.
+        recorded = decision.group.revision_of(decision.paths.progress(decision.resource))
+        is_due = decision.progress.is_open or any(write.revision < recorded for write in log.carried)
+        is_awaited = is_due or is_asked or decision.context.rested_s >= _BATCH_S
         if status.bundle < log.withdrawn or (is_awaited if status.is_quiet else not comes_by_itself):
             needed = observed.due(member)
     if len(status.templates) > 1 or status.request == ApplyKind.CHANGE:
