@@ -21,7 +21,12 @@ def test_stopped_values_stay_stopped(seed):
 @pytest.mark.parametrize(
     ("owner", "rule", "replacement", "finding"),
     [
-        (HostLog, "_rewritten_keys", lambda self: set(), "is not stopped, but host lacks it|do not arrive"),
+        (
+            HostLog,
+            "_rewritten_keys",
+            lambda self: (set(), set()),
+            "is not stopped, but host lacks it|do not arrive",
+        ),
         (host_log, "digest_of", lambda entry: str(entry and entry.mod_revision), "has returned|undone value"),
         (bundles, "retry", lambda log, requests: log.releasing(log.holds), "has returned|undone value"),
     ],
