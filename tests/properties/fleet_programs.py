@@ -201,9 +201,7 @@ def a_steady_writer_spreads_no_mistake(seed):
             world.run(world.random.choice((0, 2)))
             host.start()
             world.run(2)
-        hosts = len(world.hosts)
         world.join(has_layer=False)
-        rollout_s += (len(world.hosts) - hosts) * world.policy.bake_s  # The new host bakes each change too.
         world.run(rollout_s)
         assert len(world.reached[value]) == tries, f"a value that is {mistake} returns with a restart"
     world.run(rollout_s)
