@@ -72,13 +72,13 @@ def _plan(
     """
     if held := held_by(group, resource, number):
         writes = merge_changes(change for part in held for change in part.changes)
-        return writes, plan_held_restore(question.client, group, resource, number)
+        return writes, plan_held_restore(question.client, group, resource, number).changes
     latest = group.resources[resource].progress
     if not latest.is_open or latest.number != number:
         raise NotApplicable(f"rollout {resource} #{number} holds no keys back any more")
     targets = plan_undo(group, resource=resource)
     writes = merge_changes(change for each in undone_rollouts(group, targets) for change in each.changes)
-    return writes, plan_restore(question.client, group, targets)
+    return writes, plan_restore(question.client, group, targets).changes
 
 
 def answer_diff(question: Question) -> list[KeyChange]:

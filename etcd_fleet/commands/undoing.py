@@ -22,7 +22,7 @@ from etcd_fleet.operator.errors import KeysNotRestored, NotApplicable
 from etcd_fleet.operator.guarding import NotPermitted, Refused, guard, permits
 from etcd_fleet.operator.held import command_for, held_by, latest_stops, plan_held_restore
 from etcd_fleet.operator.queries import read_group
-from etcd_fleet.operator.restore_keys import plan_earlier_restore, plan_restore, restore_keys
+from etcd_fleet.operator.restore_keys import WayBack, plan_earlier_restore, plan_restore, restore_keys
 from etcd_fleet.operator.review import (
     changes_of,
     is_plainly_meant,
@@ -31,7 +31,7 @@ from etcd_fleet.operator.review import (
     undone_rollouts,
 )
 from etcd_fleet.operator.undo import await_first_host, plan_undo, request_undo
-from etcd_fleet.protocol.changes import Change
+from etcd_fleet.protocol.changes import MOST_NAMES, Change
 from etcd_fleet.protocol.paths import Paths
 from etcd_fleet.protocol.progress import Progress
 from etcd_fleet.state.group import Group
@@ -128,8 +128,8 @@ class Undo:
         """Put back the keys of a rollout's held writes. No host has them, so no host changes."""
         review(self.caller, held_changes(group, resource, number), "Undo", is_sure=self.yes)
         if self._wants_keys:
-            changes = plan_held_restore(self.client, group, resource, number)
-            if self._put_back(group, {resource: number - 1}, changes):
+            way = plan_held_restore(self.client, group, resource, number)
+            if self._put_back(group, {resource: number - 1}, way):
                 return
         command = self._command(resource, number, "--keys")
         echo(
@@ -145,8 +145,8 @@ class Undo:
         """
         rollout = next(each for each in group.resources[resource].rollouts() if each.number == number)
         review(self.caller, changes_to_review(self.client, [rollout]), "Undo", is_sure=self.yes)
-        changes = plan_earlier_restore(self.client, group, rollout)
-        if not (self._wants_keys and self._put_back(group, {resource: number - 1}, changes)):
+        way = WayBack(plan_earlier_restore(self.client, group, rollout), [])
+        if not (self._wants_keys and self._put_back(group, {resource: number - 1}, way)):
             raise NotApplicable(
                 f"nothing was done: later rollouts have followed {resource} #{number}, so it goes back only "
                 f"with its keys: {self._command(resource, number, '--keys')}"
@@ -219,22 +219,29 @@ class Undo:
     def _put_keys_back(self, group: Group, targets: UndoTargets) -> bool:
         """Restore the keys of the undone rollouts. Returns False if the operator declines."""
         try:
-            changes = plan_restore(self.client, group, targets)
-            return self._put_back(group, targets, changes)
+            return self._put_back(group, targets, plan_restore(self.client, group, targets))
         except PermissionDenied as error:
             raise NotApplicable(
                 f"the hosts go back, but no key was put back: {error}. Repeat it with another --user"
             ) from None
 
-    def _put_back(self, group: Group, targets: UndoTargets, changes: Sequence[KeyChange]) -> bool:
+    def _put_back(self, group: Group, targets: UndoTargets, way: WayBack) -> bool:
         """Show the key changes that restore the values from before the undone rollouts, and write
         them to the store.
 
         ``targets`` maps each resource to the number of the rollout that it goes back to. Returns False if the
-        user declines. Raises KeysNotRestored if a safety check or a missing permission prevents the write.
+        user declines. Raises KeysNotRestored if later writes, a safety check or a permission prevent it.
         """
+        changes = way.changes
+        if later := ", ".join(way.overwritten[:MOST_NAMES]):
+            if not changes:
+                raise KeysNotRestored(
+                    f"{later}: written after the rollout, so no key was put back. The later write stays; "
+                    "`etcd-pyctl history KEY` shows it"
+                )
+            echo(f"{later}: written after the rollout, so not put back", err=True)
         if not changes:
-            echo("no key was put back: each has its last good value, a lease, or a later write")
+            echo("no key was put back: each has its last good value, has a lease, or is urgent")
             return True
         write = Write(changes, [Override.FORCE] * self.is_forced, is_restore=True)
         try:

@@ -8,9 +8,8 @@ from __future__ import annotations
 import shlex
 
 from etcd_client import Client, ops
-from etcd_client.changeset import KeyChange
 from etcd_fleet.operator.errors import needing
-from etcd_fleet.operator.restore_keys import logged, way_back
+from etcd_fleet.operator.restore_keys import WayBack, logged, way_back
 from etcd_fleet.operator.status import rollout_behind_halt
 from etcd_fleet.protocol.advice import DEPLOY_TEMPLATES, retry_alone, revert, revert_key, write_anew
 from etcd_fleet.protocol.changes import HeldPart
@@ -75,13 +74,13 @@ def advice_about(group: Group, resource: str, part: HeldPart) -> str:
     return f"etcd-py-agent {command_for('undo', group.paths.group, resource, part.rollout)} --keys"
 
 
-def plan_held_restore(client: Client, group: Group, resource: str, number: int) -> list[KeyChange]:
+def plan_held_restore(client: Client, group: Group, resource: str, number: int) -> WayBack:
     """Return the writes that give a rollout's held keys their last good values. Raises KeysNotRestored.
 
     A key that has got another value since belongs to that later change.
     """
     changes = (change for part in held_by(group, resource, number) for change in part.changes)
-    return way_back(client, group, resource, logged(group.resources[resource], changes)).changes
+    return way_back(client, group, resource, logged(group.resources[resource], changes))
 
 
 def release(

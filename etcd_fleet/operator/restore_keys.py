@@ -40,13 +40,14 @@ class WayBack(NamedTuple):
     """The keys that ``changes`` leaves out, because later writes have given them other values."""
 
 
-def plan_restore(client: Client, group: Group, targets: UndoTargets) -> list[KeyChange]:
+def plan_restore(client: Client, group: Group, targets: UndoTargets) -> WayBack:
     """Return the writes for all resources of an undo, one for each key. Raises KeysNotRestored."""
-    planned = (change for pair in targets.items() for change in keys_to_put_back(client, group, *pair))
-    return list({change.key: change for change in planned}.values())
+    ways = [keys_to_put_back(client, group, *pair) for pair in targets.items()]
+    changes = {change.key: change for way in ways for change in way.changes}
+    return WayBack(list(changes.values()), sorted({key for way in ways for key in way.overwritten}))
 
 
-def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> list[KeyChange]:
+def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> WayBack:
     """Return the writes that take back a resource's rollouts after ``to``. Raises KeysNotRestored.
 
     A key with a later write keeps that value if no rollout has completed with it, or if several of the
@@ -62,7 +63,7 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
         raise KeysNotRestored(
             f"{names}: written after the rollout. The hosts go back, but no key was put back"
         )
-    return changes
+    return WayBack(changes, overwritten)
 
 
 def writes_after(state: ResourceState, resource: str, to: int) -> list[Write]:

@@ -591,7 +591,8 @@ class Operator:
         changes = {}
         for pair in targets.items() if keys else ():
             with suppress(KeysNotRestored):  # the oracle sees what follows from it
-                changes.update({each.key: each.value for each in keys_to_put_back(client, group, *pair)})
+                way = keys_to_put_back(client, group, *pair)
+                changes.update({each.key: each.value for each in way.changes})
         client.txn(
             success=[
                 ops.delete(key) if value is None else ops.put(key, value) for key, value in changes.items()

@@ -170,7 +170,8 @@ class Parts(Programs):
                 values = {key: earlier.get(key) for key in keys}
             elif held.held_by(group, "app", number := int(words[7])):
                 values = {
-                    each.key: each.value for each in held.plan_held_restore(self.client, group, "app", number)
+                    each.key: each.value
+                    for each in held.plan_held_restore(self.client, group, "app", number).changes
                 }
             else:
                 assert words[2] == "undo"

@@ -79,6 +79,21 @@ def test_an_undo_of_an_earlier_rollout_leaves_the_later_ones(shop, tmp_path):
     assert refused.returncode == 1 and "app #3 is out of reach" in refused.stderr
 
 
+@pytest.mark.parametrize("beside", ["", "put /shop/more 1\n"])
+def test_an_undo_names_the_key_that_a_later_write_keeps_from_going_back(shop, beside):
+    shop.ctl("group set web --on-failure undo")
+    for number, writes in ((2, "put /shop/value bad\n"), (3, f"put /shop/value bad2\n{beside}")):
+        assert run_ctl(shop.url, "txn", stdin=f"\n{writes}\n\n".encode()).returncode == 0
+        shop.await_status(f"#{number}")
+        shop.await_status("all hosts are in the last good state")
+    shop.fleet.signal(shop.fleet.canary, signal.SIGTERM)  # So the later write starts no rollout.
+    wait_until(lambda: not shop.ctl("get /_agents/rollout/web/coordinator"), "the agent's end")
+    shop.ctl("put /shop/value third")
+    done = run_ctl(shop.url, "rollout", "undo", "web", "--resource", "app", "--rollout", "3", "--keys")
+    assert "/shop/value: written after the rollout" in done.stderr and done.returncode == (0 if beside else 1)
+    assert shop.ctl("get --prefix /shop/ --print-value-only").split() == ["third"]
+
+
 def test_only_the_host_that_has_rolled_back_says_so(shop, tmp_path):
     def states():
         hosts = json.loads(run_ctl(shop.url, "fleet", "--json").stdout)["hosts"]

@@ -72,7 +72,7 @@ class Pair:
         group = read_group(self.client, PATHS)
         targets = plan_undo(group)
         request_undo(self.client, group, targets, by="ann")
-        if with_keys and (changes := keys_to_put_back(self.client, group, "app", targets["app"])):
+        if with_keys and (changes := keys_to_put_back(self.client, group, "app", targets["app"]).changes):
             changeset.write(self.client, changes)
 
 

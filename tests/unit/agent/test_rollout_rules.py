@@ -354,7 +354,7 @@ def test_undo_returns_the_hosts_and_then_the_keys(is_completed):
     world.put("/app/unread", "any")
     world.run(20)
     assert (len(having(world, "good")), having(world, "own")) == (3, ["h1"]), "only the other writes go on"
-    changes = plan_held_restore(world.client, read_group(world.client, PATHS), "app", undone)
+    changes = plan_held_restore(world.client, read_group(world.client, PATHS), "app", undone).changes
     world.client.txn(
         success=[ops.put(each.key, each.value) if each.value else ops.delete(each.key) for each in changes]
     )
@@ -419,7 +419,7 @@ def test_an_undo_does_not_overwrite_a_later_write(is_compacted, is_seen):
     world.run(20)
     world.same_value()
     found = read_group(world.client, PATHS)
-    assert len(keys_to_put_back(world.client, found, "app", 1)) == 2
+    assert len(keys_to_put_back(world.client, found, "app", 1).changes) == 2
     world.put("/app/unread", "colleague")
     world.run(5)
     found = read_group(world.client, PATHS)
