@@ -83,6 +83,7 @@ from etcd_client.errors import EtcdError
 from etcd_fleet.protocol import bundles
 from etcd_fleet.protocol.holds import has_stopped_write, keys_of
 from etcd_fleet.protocol.subtrees import within
+from etcd_fleet.state.retries import Differs
 
 logger = logging.getLogger(__name__)
 
@@ -106,7 +107,7 @@ class ResourceApplier:
         limits: RenderLimits | None = None,
         declared: DeclaredSecrets | None = None,
         find_writes: FindWrites = lambda wanted: {},
-        read_retries: Callable[[int], Mapping[str, int]] = lambda revision: {},
+        read_retries: Callable[[int, Differs], Mapping[str, int]] = lambda revision, differs: {},
         without_held_writes: Callable[[Resource, Snapshot], Snapshot] | None = None,
     ) -> None:
         """Raises ConfigError for a resource whose plugin settings are refused, and for a broken plugin that
@@ -504,7 +505,7 @@ class ResourceApplier:
         if is_of_v2(snapshot) or not any(part.is_stopped for part in host.log.holds):
             return {}
         try:
-            return within(self._read_retries(snapshot.revision), host.ranges)
+            return within(self._read_retries(snapshot.revision, self._planner.opener.differs), host.ranges)
         except (EtcdError, ValueError) as error:  # ValueError: the password file is read for this call
             raise StoreError(f"store: {error}") from error
 

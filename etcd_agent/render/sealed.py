@@ -122,6 +122,10 @@ class Opener:
         """Whether the value is not sealed, or this host has the private key that opens it."""
         return not has_sealed_text(self.comparable(key, entry).value)
 
+    def differs(self, key: str, old: Entry, new: Entry) -> bool:
+        """Whether ``new`` is known to be another value than ``old``, and not its secret sealed again."""
+        return self.can_open(key, new) and self.comparable(key, old).value != self.comparable(key, new).value
+
     def _attempt(self, snapshot: Snapshot) -> tuple[Snapshot, dict[str, SealedValueError]]:
         """Return the snapshot without sealed text, and the error of each key that is left out."""
         for stored, entries, keys in self._recent:  # A pass asks several times.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -31,8 +32,9 @@ class DeliveryOptions:
     """The hashes of the hosts' files before the write. `Delivery.before` fills it in."""
     exclusion: Exclusion | None = None
     overrides: frozenset[Override] = frozenset()
-    retried: tuple[frozenset[str], ...] = ()
-    """The keys of each stopped write that goes out again with this one."""
+    retried: Mapping[frozenset[str], Set[str]] = field(default_factory=dict)
+    """The keys of each stopped write that goes out again with this one. If they map to sealed keys, it does
+    so only if one of those has a new secret."""
     is_restore: bool = False
     """The command takes one change back."""
     is_commit: bool = False

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from etcd_client._tools.sealed_text import has_sealed_text
 from etcd_client.changeset import KeyChange
 from etcd_client.client import Client
 from etcd_common.display.streams import echo
@@ -37,7 +38,7 @@ def for_put(delivery: Delivery, client: Client, key: bytes, *, is_new_value: boo
             REJECTED,
         )
     own = [] if is_new_value else [each for each in stopped if name in each.keys]
-    return _retrying(delivery, own or stopped)
+    return _retrying(delivery, {each.keys: set() for each in own or stopped})
 
 
 def for_commit(
@@ -54,39 +55,46 @@ def for_commit(
     """
     changed, others = ({key_text(each.key) for each in some} for some in (changes, staying))
     stopped = stopped_writes(delivery.held_beside(client, changed)) if changed else []
+    if Override.RETRY in delivery.overrides:
+        return _retrying(delivery, {each.keys: set() for each in stopped})
 
     def is_in_files(write: StoppedWrite) -> bool:
-        keys = write.keys - others - {TEMPLATES}
+        keys = write.keys - changed - others - {TEMPLATES}
         return any(in_subtree(key, top) for key in keys for top in delivery.scope)
 
-    if Override.RETRY not in delivery.overrides:
-        failures = {each.failure for each in stopped if not changed.isdisjoint(each.keys)}
-        for each in (each for each in stopped if each.failure not in failures):
-            if is_in_files(each):
-                raise Failure(
-                    f"the files still have a stopped value in a part that they change; nothing was written. "
-                    f"{each.problem}. Correct or revert it. To send it out again with this change, give "
-                    f"{Override.RETRY}, or commit with the line `{TRAILER}: {Override.RETRY}` in the message",
-                    REJECTED,
-                )
-        stopped = [
-            each
-            for each in stopped
-            if not each.keys <= changed
-            and (not changed.isdisjoint(each.keys) or (each.failure in failures and is_in_files(each)))
-        ]
-    return _retrying(delivery, stopped)
+    # A new sealed text may have the same secret, which only the hosts can tell.
+    sealed = {
+        key_text(each.key)
+        for each in changes
+        if has_sealed_text(each.old_value or b"") and has_sealed_text(each.value or b"")
+    }
+    retried: dict[frozenset[str], Set[str]] = {}
+    for write in stopped:
+        fixes = changed & {key for it in stopped if it.failure == write.failure for key in it.rolled_back}
+        if not fixes and is_in_files(write):
+            raise Failure(
+                f"the files still have a stopped value in a part that they change; nothing was written. "
+                f"{write.problem}. Correct or revert it. To send it out again with this change, give "
+                f"{Override.RETRY}, or commit with the line `{TRAILER}: {Override.RETRY}` in the message",
+                REJECTED,
+            )
+        # Another value ends a key's own stop, so a request is needed only for the other keys.
+        is_replaced = write.keys <= (fixes - sealed if len(write.keys) > 1 else fixes)
+        if fixes and not is_replaced and (fixes & write.keys or is_in_files(write)):
+            retried[write.keys] = fixes if fixes <= sealed else set()
+    return _retrying(delivery, retried)
 
 
-def _retrying(delivery: Delivery, stopped: Sequence[StoppedWrite]) -> Delivery:
-    """Print the keys of the `stopped` writes, and return the command's options with those writes
+def _retrying(delivery: Delivery, retried: Mapping[frozenset[str], Set[str]]) -> Delivery:
+    """Print the keys of the stopped writes in `retried`, and return the command's options with those writes
     marked for a retry.
 
     `--check` then tests those writes too, and `--wait` waits for them.
     """
-    if not stopped:
+    if not retried:
         return delivery
-    keys = sorted({key for each in stopped for key in each.keys})
+    keys = sorted({key for each in retried for key in each})
     more = f" and {len(keys) - MOST_NAMES} more" * (len(keys) > MOST_NAMES)
-    echo(f"the stopped values of {', '.join(keys[:MOST_NAMES])}{more} go out again", err=True)
-    return replace(delivery, retried=tuple(each.keys for each in stopped))
+    condition = " if this commit has a new secret" * all(retried.values())
+    echo(f"the stopped values of {', '.join(keys[:MOST_NAMES])}{more} go out again{condition}", err=True)
+    return replace(delivery, retried=retried)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Hashable, Iterable, Sequence, Set
+from collections.abc import Collection, Hashable, Iterable, Mapping, Set
 from typing import NamedTuple
+from urllib.parse import quote
 
 from etcd_client import Client, changeset
 from etcd_client.changeset import KeyChange
@@ -25,6 +26,11 @@ class StoppedWrite(NamedTuple):
 
     keys: frozenset[str]
     problem: Problem
+
+    @property
+    def rolled_back(self) -> frozenset[str]:
+        """The keys that were written before the stop. The others are only held with them."""
+        return self.keys.difference(self.problem.part.later)
 
     @property
     def failure(self) -> Hashable:
@@ -48,11 +54,13 @@ def stopped_writes(problems: Iterable[Problem]) -> list[StoppedWrite]:
     return [StoppedWrite(*pair) for pair in found.items()]
 
 
-def requests_for(client: Client, stopped: Sequence[Set[str]], written: Collection[str]) -> list[KeyChange]:
+def requests_for(
+    client: Client, stopped: Mapping[frozenset[str], Set[str]], written: Collection[str]
+) -> list[KeyChange]:
     """Return the marker keys that ask the hosts to retry some stopped writes, as puts to add to a new write.
 
-    ``stopped`` has the set of keys of each stopped write, and ``written`` has the keys of the new write.
-    Raises FleetError if the user may not write one of the marker keys.
+    ``stopped`` maps the keys of each stopped write to the sealed keys on whose new secrets its retry depends,
+    if any. ``written`` has the keys of the new write. Raises FleetError if the user may not write a marker.
     """
     first = min(written)
 
@@ -66,13 +74,15 @@ def requests_for(client: Client, stopped: Sequence[Set[str]], written: Collectio
         )
 
     # The new write takes its keys away from the stopped one, so they no longer name it.
-    names = sorted(
-        {RETRIES + nearest(keys - {TEMPLATES, *written} or keys - {TEMPLATES}) for keys in stopped}
-    )
+    names = {
+        RETRIES + nearest(keys - {TEMPLATES, *written} or keys - {TEMPLATES}): sealed
+        for keys, sealed in stopped.items()
+    }
     requests = []
-    for name in names:
+    for name in sorted(names):
+        value = " ".join(quote(to_bytes(key)) for key in sorted(names[name])).encode()
         try:
-            requests.append(KeyChange.of(to_bytes(name), b"", client.get(name)))
+            requests.append(KeyChange.of(to_bytes(name), value, client.get(name)))
             changeset.check(client, requests[-1:])
         except PermissionDenied:
             folder = f"{name.rpartition('/')[0]}/"

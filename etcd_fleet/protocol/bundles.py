@@ -93,7 +93,10 @@ class Log:
 
     def whole(self, part: HeldPart) -> HeldPart:
         """Return the hold ``part``, extended by all writes that share keys with it and so are held too."""
-        return replace(part, changes=tuple(linked(self.writes, part.keys)) or part.changes)
+        changes = tuple(linked(self.writes, part.keys)) or part.changes
+        later = {key for each in changes if part.is_stopped for key in each.keys}
+        later = later.difference(part.keys, *(it.keys for it in changes if it.revision <= part.revision))
+        return replace(part, changes=changes, later=tuple(sorted(later)))
 
 
 def take_writes(log: Log, keys: Keys, rewritten: Set[str], resealed: Set[str]) -> Log:

@@ -79,6 +79,8 @@ class HeldPart:
     """On a host: it has not rolled the writes back itself, and runs all that its group lets it run."""
     templates: tuple[str, ...] = ()
     """In a group's hold of ``TEMPLATES``: the names of the stopped templates."""
+    later: tuple[str, ...] = ()
+    """The keys that were first written after the stop, and are only held with it. ``Log.whole`` sets it."""
 
     @property
     def is_stopped(self) -> bool:

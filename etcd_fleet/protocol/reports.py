@@ -60,6 +60,7 @@ class HeldReport:
     is_stopped_elsewhere: bool = False
     revision: int = field(default=0, compare=False)
     """The store had the stopped values at this revision. Hosts that hold the same writes may differ in it."""
+    later: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, part: HeldPart) -> HeldReport:
@@ -67,13 +68,15 @@ class HeldReport:
         keys, authors = tuple(part.keys), tuple(part.authors)
         told = cls(part.name, str(part.state), keys, authors, part.cause, part.patterns, part.is_among_others)
         revision = part.revision if part.is_stopped else 0  # Each test of a waiting write gives it another.
-        return replace(told, is_stopped_elsewhere=part.is_stopped_elsewhere, revision=revision)
+        return replace(
+            told, is_stopped_elsewhere=part.is_stopped_elsewhere, revision=revision, later=part.later
+        )
 
     def as_part(self) -> HeldPart:
         """Return the held part, without the revisions of its writes."""
         changes = tuple(Change(keys=self.keys, author=author) for author in self.authors or ("",))
         part = HeldPart(self.name, self.state, self.cause, changes, patterns=self.patterns)
-        return replace(part, is_among_others=self.is_among_others, revision=self.revision)
+        return replace(part, is_among_others=self.is_among_others, revision=self.revision, later=self.later)
 
     def __str__(self) -> str:
         return str(self.as_part())

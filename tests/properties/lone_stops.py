@@ -78,7 +78,7 @@ class LoneHost:
         context = ApplyContext(
             "/state", plugins, files=self.files, clock=lambda: self.now, sleep=lambda seconds: None
         )
-        self.applier = ResourceApplier(config, plugins, context, read_retries=lambda revision: self.retries)
+        self.applier = ResourceApplier(config, plugins, context, read_retries=lambda *_: self.retries)
 
     def deploy(self, template):
         self.resource = replace(self.resource, templates=(Template("contents", FILE, contents=template),))

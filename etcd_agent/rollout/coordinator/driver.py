@@ -262,7 +262,8 @@ class Coordinator:
                 reading.successor = successor
                 return state.log, state.bases
             log, bases = fitted
-            reading.retries = read_retries(self._client, revision)  # This decision may stop their writes.
+            # They are read even if nothing is stopped, because this decision may stop their writes.
+            reading.retries = read_retries(self._client, revision, self._opener.differs)
         except PermissionDenied as error:
             return replace(state.log, error=self._missing_permission(readers, error)), state.bases
         reading.causes = causes

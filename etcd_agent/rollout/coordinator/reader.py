@@ -102,7 +102,7 @@ class KeyReader:
         self._client, self._values, self._readers, self._seen = client, values, readers, seen
         self._opener, self._most_steps = opener, most_steps
         self.uncompared: set[str] = set()
-        """The stopped keys whose new values count as corrections, because this host cannot open them."""
+        """The stopped keys whose new values stay stopped only because this host cannot open them."""
 
     @cached_property
     def _roots(self) -> list[str]:
@@ -228,7 +228,7 @@ class KeyReader:
             keys = staged  # It is no transaction of an author, so its urgent keys wait for nothing.
         puts = {key: after[key].mod_revision for key in staged if key in after}
         new = self._values.find(puts, (), at=[revision])
-        same, resealed = self._unchanged({key: each for key, each in new.items() if key != trigger}, known)
+        same, resealed, restores = self._compared(new, known)
         leased = [key for key in puts if after[key].leased and self._readers.are_leases_urgent]
         self.log = writes.with_same_values(self.log, {key: puts[key] for key in same | resealed}, leased)
         self.log = replace(self.log, revision=max(revision, self.log.revision))
@@ -246,17 +246,11 @@ class KeyReader:
             write,
             values={key: after[key].mod_revision if key in after else 0 for key in changed},
             before={key: earlier[key] for key in changed if key in earlier},
-            restores=self._restored({key: new[key] for key in new.keys() - same}),
+            restores=restores,
             urgent=tuple(sorted(set(changed).difference(staged))),
             leased=tuple(leased),
         )
-        corrected = self._stopped.intersection(new).difference(same, write.restores)
-        self.uncompared |= {key for key in corrected if not self._opener.can_open(key, new[key])}
         self.log = writes.with_write(self.log, write, resealed)
-
-    @property
-    def _stopped(self) -> set[str]:
-        return keys_of(part for part in self.log.holds if part.is_stopped)
 
     def _restored(self, new: Entries) -> dict[str, int]:
         """Return the keys with pending writes that ``new`` gives their last good values, each with the
@@ -270,21 +264,25 @@ class KeyReader:
             if each.value == new[key].value and not new[key].leased
         }
 
-    def _unchanged(self, new: Entries, known: Revisions) -> tuple[set[str], set[str]]:
-        """Return the keys in ``new`` that have the same value as at their revisions in ``known``, and the
-        stopped keys that have the same secret, sealed again. A stopped key is unchanged even if its lease
-        differs, or its old value cannot be found.
+    def _compared(self, new: Entries, known: Revisions) -> tuple[set[str], set[str], dict[str, int]]:
+        """Compare ``new`` with the values at the revisions ``known``. Return the keys that are unchanged,
+        the stopped keys that are only sealed again, and the result of ``_restored`` for the changed ones.
+
+        A stop ends only for a value that is known to differ, so not if one of the two cannot be read.
         """
-        wanted = {key: known[key] for key in new.keys() & known.keys()}
+        wanted = {key: known[key] for key in new.keys() & known.keys() - {self._readers.trigger}}
         old = {key: each for key, each in self._seen.items() if wanted.get(key) == each.mod_revision}
         missing = {key: at for key, at in wanted.items() if key not in old}
         old |= self._values.find(missing, self._roots, at={new[key].mod_revision - 1 for key in missing})
-        stopped, opened = self._stopped, self._opener.comparable
+        stopped = keys_of(part for part in self.log.holds if part.is_stopped) & wanted.keys()
         same = {key for key in old if old[key].value == new[key].value}
         same -= {key for key in same - stopped if old[key].leased != new[key].leased}
-        rewritten = stopped & old.keys() - same
-        resealed = {key for key in rewritten if opened(key, old[key]).value == opened(key, new[key]).value}
-        return same | (stopped & wanted.keys() - old.keys()), resealed
+        same |= stopped - old.keys()
+        restores = self._restored({key: new[key] for key in new.keys() - same})
+        rewritten = stopped.difference(same, restores)
+        resealed = {key for key in rewritten if not self._opener.differs(key, old[key], new[key])}
+        self.uncompared |= {key for key in resealed if not self._opener.can_open(key, new[key])}
+        return same, resealed, restores
 
 
 class Copier:

@@ -357,3 +357,72 @@ def test_an_edit_without_a_change_does_not_report_a_stopped_value_as_applied(sit
         assert "not changed" in site.ctl(command, status=8)
         site.ctl(f"{put} {KEY} --wait", value)
         assert "not changed" in site.ctl(command)
+
+
+@pytest.fixture(params=["group", "alone"])
+def opening(request, site, tmp_path):
+    """A host that has the private key, with or without a group."""
+    with AgentFleet(tmp_path, 1, [site.url]) as fleet:
+        settings, resource = tmp_path / "h00/agent.toml", tmp_path / "h00/conf.d/app.toml"
+        if request.param == "alone":
+            settings.write_text(re.sub(r"\[rollout\].*?\n\n", "", settings.read_text(), flags=re.S))
+        resource.write_text(resource.read_text().replace("[[template]]", '[[template]]\nmode = "0600"'))
+        (tmp_path / "h00/templates/app.j2").write_text("{{ getv('/app/value') }} {{ getv('/app/login') }}\n")
+        fleet.run("h00", "secret", "add", site.old)
+        site.ctl(f"put {KEY} --seal", OLD)
+        site.ctl("put /app/login root")
+        fleet.start("h00")
+        site.shows("fleet", "APPLIED")
+        site.ctl("put /app/login root --wait")
+        yield fleet
+
+
+def test_a_commit_is_a_fix_only_if_its_secret_is_new(site, opening):
+    """The pipeline seals its secret at each run, so each commit has another text."""
+    commit(site, f"BAD {NEW}", status=8)
+    reloads = len(opening.events)
+    commit(site, f"BAD {NEW}", "--timeout 20s", status=8)
+    assert len(opening.events) == reloads
+    commit(site, NEW)
+    assert opening.content("h00") == f"{NEW} ann\n"
+
+
+def test_a_fix_of_a_plain_key_takes_the_resealed_secret_along(site, opening):
+    commit(site, NEW, status=8, beside="/app/login: BAD")
+    reloads = len(opening.events)
+    commit(site, NEW, "--timeout 20s", status=8, beside="/app/login: BAD")
+    assert len(opening.events) == reloads
+    commit(site, NEW)
+    assert opening.content("h00") == f"{NEW} ann\n"
+
+
+def test_a_change_of_a_key_that_was_never_rolled_back_is_no_fix(site, opening):
+    site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
+    reloads = len(opening.events)
+    for login in ("ann", "bob"):
+        commit(site, f"BAD {NEW}", "--timeout 20s", status=8, beside=f"/app/login: {login}")
+    assert len(opening.events) == reloads
+    commit(site, NEW, beside="/app/login: bob")
+    assert opening.content("h00") == f"{NEW} bob\n"
+
+
+def test_a_text_that_no_host_can_open_ends_no_stop(site, opening):
+    site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
+    reloads, new = len(opening.events), site.keygen("new.key", "--replace")
+    site.ctl(f"put {KEY} --seal --force --wait --timeout 20s", f"BAD {NEW}", status=8)
+    opening.run("h00", "secret", "add", new)
+    site.shows("get /_agents/status/h00/app", "replaced_pairs")
+    site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
+    assert len(opening.events) == reloads
+    site.ctl(f"put {KEY} --seal --wait", NEW)
+
+
+def test_a_new_sealing_stays_stopped_while_no_host_reads_it(site, keyless):
+    keyless.signal("h01", signal.SIGTERM)
+    site.shows("doctor", "1 of 2 agents are stopped")
+    reloads = len(keyless.events)
+    site.ctl(f"put {KEY} --seal", f"BAD {NEW}")
+    keyless.start("h01")
+    wait_until(lambda: "stopped" not in site.ctl("get /_agents/status/h01 --print-value-only"), "h01")
+    site.ctl(f"put {KEY} --ignore-value --wait --timeout 20s", status=8)
+    assert len(keyless.events) == reloads
