@@ -123,7 +123,7 @@ class Opener:
         return not has_sealed_text(self.comparable(key, entry).value)
 
     def differs(self, key: str, old: Entry, new: Entry) -> bool:
-        """Whether ``new`` is known to be another value than ``old``, and not its secret sealed again."""
+        """Whether this host can read ``new``, and it is neither ``old`` nor its secret sealed again."""
         return self.can_open(key, new) and self.comparable(key, old).value != self.comparable(key, new).value
 
     def _attempt(self, snapshot: Snapshot) -> tuple[Snapshot, dict[str, SealedValueError]]:

@@ -79,7 +79,7 @@ def for_commit(
                 REJECTED,
             )
         # Another value ends a key's own stop, so a request is needed only for the other keys.
-        is_replaced = write.keys <= (fixes - sealed if len(write.keys) > 1 else fixes)
+        is_replaced = write.keys <= (changed - sealed if len(write.keys) > 1 else changed)
         if fixes and not is_replaced and (fixes & write.keys or is_in_files(write)):
             retried[write.keys] = fixes if fixes <= sealed else set()
     return _retrying(delivery, retried)

@@ -38,11 +38,8 @@ def _has_new_secret(client: Client, request: KeyValue, differs: Differs) -> bool
     """Whether the history shows that the request's transaction changed the secret of a key that it lists."""
     for key in map(unquote_to_bytes, request.value.split()):
         with suppress(OutOfRange, PermissionDenied):
-            old, new = (client.get(key, revision=request.mod_revision - back) for back in (1, 0))
-            if (
-                old
-                and new
-                and differs(key_text(key), *(Entry(it.value, it.mod_revision) for it in (old, new)))
-            ):
+            found = [client.get(key, revision=request.mod_revision - back) for back in (1, 0)]
+            old, new = (Entry(kv.value, kv.mod_revision) if kv else None for kv in found)
+            if old and new and differs(key_text(key), old, new):
                 return True
     return False

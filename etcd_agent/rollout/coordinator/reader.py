@@ -268,7 +268,7 @@ class KeyReader:
         """Compare ``new`` with the values at the revisions ``known``. Return the keys that are unchanged,
         the stopped keys that are only sealed again, and the result of ``_restored`` for the changed ones.
 
-        A stop ends only for a value that is known to differ, so not if one of the two cannot be read.
+        A stop does not end if the old value cannot be found, or the new one cannot be opened.
         """
         wanted = {key: known[key] for key in new.keys() & known.keys() - {self._readers.trigger}}
         old = {key: each for key, each in self._seen.items() if wanted.get(key) == each.mod_revision}
