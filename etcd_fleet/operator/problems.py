@@ -45,7 +45,7 @@ class Problem:
         if not self.part.is_stopped:
             rule = "Later writes to its part wait with it, unless they are urgent"
         else:
-            rule = "Other writes go on without it"
+            rule = "Writes to other keys go on without it"
         retry = f"To retry it: {self.retry}; or together with your write, by its option --retry"
         command = retry if self.part.is_stopped else f"Next: {self.advice}"
         if group:

@@ -286,7 +286,7 @@ def test_a_put_after_a_rollback_by_hand_says_only_that_the_write_stays_behind(de
     world.until(lambda: b"/app/password" in world.client.get("/_agents/status/h01/app").value)
     world.client.put("/_agents/rollout/web/failed/other/h00", "{}")
     warnings = world.ctl("put", "/app/more", " more").stderr
-    assert "Other writes go on without it" in warnings and "out again" not in warnings
+    assert "Writes to other keys go on without it" in warnings and "out again" not in warnings
 
 
 @pytest.mark.parametrize("change", [("put", "/app/more", " wrong"), ("del", "/app/more")])
