@@ -125,9 +125,10 @@ def _may_replace(decision: Decision, newer: Sequence[Write]) -> bool:
         is_repeated = any(each.rollout == progress.number for each in observed.exposures.values())
         decision.change_log(replacements=_MOST_REPLACEMENTS if is_repeated else log.replacements + 1)
         return True
-    # A pending write from before the rollout was held, and the correction has released it.
-    tested = (write for write in log.pending if write.bundle or write.revision < progress.revision)
-    corrected = keys.intersection(key for write in tested for key in write.keys).difference(log.corrected)
+    tested = {key for write in log.carried for key in write.keys}
+    if tested <= set(log.corrected):  # A script's rollout gives way to the correction of a held write.
+        tested = {key for write in log.pending if write.revision < progress.revision for key in write.keys}
+    corrected = keys.intersection(tested).difference(log.corrected)
     failing = {name for each in observed.statuses.values() for name in each.health.failing or ()}
     is_repair = not failing.isdisjoint(keys_by_part(keys.difference(log.corrected), log.patterns))
     if corrected or is_repair or any(write.templates for write in newer):
