@@ -121,13 +121,11 @@ class HostLog:
 
     def _rewritten_keys(self) -> tuple[set[str], set[str]]:
         """Return the keys of pending writes that have since been overwritten or deleted in the store, and
-        those whose secrets were only sealed again. A text that this host cannot open ends no stop.
+        those whose secrets were only sealed again.
         """
         stored, logged = self.keys.stored, {key: it.split(":") for key, it in self._digests.items()}
         other = {key for key in logged if logged[key][0] != digest_of(stored.get(key))}
         rewritten = {key for key in other if logged[key][-1] != self._digest(key).split(":")[-1]}
-        stopped = keys_of(part for part in self.log.holds if part.is_stopped) & stored.keys()
-        rewritten -= {key for key in rewritten & stopped if not self._opener.can_open(key, stored[key])}
         resealed = other - rewritten
         # Any put shows that a program still means its value, whatever has become of an earlier transaction.
         tied = filter(self.keys.is_staged, self.log.writes)
