@@ -126,7 +126,8 @@ def _may_replace(decision: Decision, newer: Sequence[Write]) -> bool:
         decision.change_log(replacements=_MOST_REPLACEMENTS if is_repeated else log.replacements + 1)
         return True
     tested = {key for write in log.carried for key in write.keys}
-    if tested <= set(log.corrected):  # A script's rollout gives way to the correction of a held write.
+    if tested and tested <= keys.intersection(log.corrected):
+        # Only a script's keys are under test, so the correction of a held write need not wait.
         tested = {key for write in log.pending if write.revision < progress.revision for key in write.keys}
     corrected = keys.intersection(tested).difference(log.corrected)
     failing = {name for each in observed.statuses.values() for name in each.health.failing or ()}
