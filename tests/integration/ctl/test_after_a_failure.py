@@ -155,6 +155,7 @@ def test_the_status_says_why_hosts_have_rolled_a_leased_write_back(shop):
 
 
 def follow_the_advice(shop):
+    shop.await_status("\nnext ")  # A host may be ahead of the coordinator, which gives the advice.
     advice = re.search(r"(?m)^next +etcd-pyctl (.*)", shop.ctl("rollout status web"))[1]
     for words in (advice, "rollout status web --wait"):
         done = run_ctl(shop.url, *words.split())
@@ -291,7 +292,7 @@ def test_a_failed_change_of_many_keys_is_listed_with_each_note_and_put_back(shop
     notes = [change["note"] for change in rollout["changes"]]
     assert (len(rollout["keys"]), notes) == (62, ["oldest", *[""] * 60, "newest"])
     warning = shop.ctl("put /shop/00 1")
-    assert "/shop/09 and 52 more): " in warning and "go on without it" in warning
+    assert "/shop/10 and 51 more): " in warning and "go on without it" in warning
     shop.ctl("put /shop/more 2 --wait")
     status = shop.ctl("rollout status web")
     assert re.search(r"next +etcd-pyctl put --retry ", status)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_agent.disk.locks import is_locked
 from etcd_client import Client
 from etcd_client.sealing import Keyring
 from tests.ctl import run_ctl
@@ -381,7 +382,7 @@ def test_a_commit_is_a_fix_only_if_its_secret_is_new(site, opening):
     """The pipeline seals its secret at each run, so each commit has another text."""
     commit(site, f"BAD {NEW}", status=8)
     reloads = len(opening.events)
-    commit(site, f"BAD {NEW}", "--timeout 20s", status=8)
+    commit(site, f"BAD {NEW}", status=8)
     assert len(opening.events) == reloads
     commit(site, NEW)
     assert opening.content("h00") == f"{NEW} ann\n"
@@ -390,7 +391,7 @@ def test_a_commit_is_a_fix_only_if_its_secret_is_new(site, opening):
 def test_a_fix_of_a_plain_key_takes_the_resealed_secret_along(site, opening):
     commit(site, NEW, status=8, beside="/app/login: BAD")
     reloads = len(opening.events)
-    commit(site, NEW, "--timeout 20s", status=8, beside="/app/login: BAD")
+    commit(site, NEW, status=8, beside="/app/login: BAD")
     assert len(opening.events) == reloads
     commit(site, NEW)
     assert opening.content("h00") == f"{NEW} ann\n"
@@ -400,7 +401,7 @@ def test_a_change_of_a_key_that_was_never_rolled_back_is_no_fix(site, opening):
     site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
     reloads = len(opening.events)
     for login in ("ann", "bob"):
-        commit(site, f"BAD {NEW}", "--timeout 20s", status=8, beside=f"/app/login: {login}")
+        commit(site, f"BAD {NEW}", status=8, beside=f"/app/login: {login}")
     assert len(opening.events) == reloads
     commit(site, NEW, beside="/app/login: bob")
     assert opening.content("h00") == f"{NEW} bob\n"
@@ -409,7 +410,7 @@ def test_a_change_of_a_key_that_was_never_rolled_back_is_no_fix(site, opening):
 def test_a_text_that_no_host_can_open_ends_no_stop(site, opening):
     site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
     reloads, new = len(opening.events), site.keygen("new.key", "--replace")
-    site.ctl(f"put {KEY} --seal --force --wait --timeout 20s", f"BAD {NEW}", status=8)
+    site.ctl(f"put {KEY} --seal --force --wait", f"BAD {NEW}", status=8)
     opening.run("h00", "secret", "add", new)
     site.shows("get /_agents/status/h00/app", "replaced_pairs")
     site.ctl(f"put {KEY} --seal --wait", f"BAD {NEW}", status=8)
@@ -419,10 +420,11 @@ def test_a_text_that_no_host_can_open_ends_no_stop(site, opening):
 
 def test_a_new_sealing_stays_stopped_while_no_host_reads_it(site, keyless):
     keyless.signal("h01", signal.SIGTERM)
+    wait_until(lambda: not is_locked(str(keyless.folder / "h01/state")), "the end of its agent")
     site.shows("doctor", "1 of 2 agents are stopped")
     reloads = len(keyless.events)
     site.ctl(f"put {KEY} --seal", f"BAD {NEW}")
     keyless.start("h01")
-    wait_until(lambda: "stopped" not in site.ctl("get /_agents/status/h01 --print-value-only"), "h01")
-    site.ctl(f"put {KEY} --ignore-value --wait --timeout 20s", status=8)
+    site.shows("fleet", r"h01 +yes +app +(ROLLED_BACK|APPLIED)")
+    site.ctl(f"put {KEY} --ignore-value --wait", status=8)
     assert len(keyless.events) == reloads
