@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import time
 from contextlib import ExitStack
 
 import pytest
@@ -47,6 +48,10 @@ class Pair:
             return all(map(self.fleet.content, self.fleet.names)) and self.is_applied()
 
         wait_until(is_done, "the first rollout")
+
+    def statuses(self):
+        state = read_group(self.client, PATHS).resources.get("app")
+        return state.statuses if state else {}
 
     def is_applied(self):
         stored, group = StoredKeys(self.client, PATHS), read_group(self.client, PATHS)
@@ -100,7 +105,11 @@ def test_the_templates_of_a_first_rollout_can_be_corrected(pair, mistake, restar
     if mistake == "unwritable":
         path, right, wrong = "conf.d/app.toml", 'dest = "', 'dest = "/proc/app.conf" # "'
     pair.edit(path, right, wrong)
+    # Another host stands in for a canary that has not announced the resource yet.
+    actions.halt_group(pair.client, PATHS, by="ann", reason="", now=time.time())
     pair.fleet.start(*pair.fleet.names)
+    wait_until(lambda: len(pair.statuses()) == 2, "both hosts")
+    actions.end_halt(pair.client, PATHS)
 
     def has_been_tried():
         state = read_group(pair.client, PATHS).resources.get("app")
