@@ -107,14 +107,14 @@ class ResourceApplier:
         limits: RenderLimits | None = None,
         declared: DeclaredSecrets | None = None,
         find_writes: FindWrites = lambda wanted: {},
-        read_retries: Callable[[int, Differs], Mapping[str, int]] = lambda revision, differs: {},
+        read_retries: Callable[[int, int, Differs], Mapping[str, int]] = lambda *_: {},
         without_held_writes: Callable[[Resource, Snapshot], Snapshot] | None = None,
     ) -> None:
         """Raises ConfigError for a resource whose plugin settings are refused, and for a broken plugin that
         could have refused a change.
 
         With ``limits``, values are checked and templates rendered in separate processes. ``find_writes``
-        looks up the authors of held keys, and ``read_retries`` the requests for a retry up to a revision.
+        looks up the authors of held keys, and ``read_retries`` the requests for a retry between revisions.
         ``without_held_writes`` leaves out what the group holds, for a host that only writes files.
         """
         self._plugins = plugins
@@ -502,10 +502,12 @@ class ResourceApplier:
 
         Returns the revision of each request by key. The store is not asked if no write is stopped.
         """
-        if is_of_v2(snapshot) or not any(part.is_stopped for part in host.log.holds):
+        stops = [part.revision for part in host.log.holds if part.is_stopped]
+        if is_of_v2(snapshot) or not stops:
             return {}
         try:
-            return within(self._read_retries(snapshot.revision, self._planner.opener.differs), host.ranges)
+            requests = self._read_retries(min(stops), snapshot.revision, self._planner.opener.differs)
+            return within(requests, host.ranges)
         except (EtcdError, ValueError) as error:  # ValueError: the password file is read for this call
             raise StoreError(f"store: {error}") from error
 

@@ -103,7 +103,7 @@ def make_applier(
         limits=config.render,
         declared=declared,
         find_writes=lambda wanted: find_writes(store.client, wanted) if store else {},
-        read_retries=lambda revision, differs: read_retries(store.client, revision, differs) if store else {},
+        read_retries=lambda *arguments: read_retries(store.client, *arguments) if store else {},
         without_held_writes=partial(without_held_writes, config, store)
         if store and config.sync_only
         else None,

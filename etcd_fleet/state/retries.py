@@ -16,30 +16,32 @@ from urllib.parse import unquote_to_bytes
 from etcd_client import Client, KeyValue
 from etcd_client.errors import OutOfRange, PermissionDenied
 from etcd_client.internal_keys import RETRIES
-from etcd_fleet.protocol.entries import Entry, key_text
+from etcd_fleet.protocol.entries import Entry, entries_of, key_text
 
 Differs = Callable[[str, Entry, Entry], bool]
 """Gets a key with its old and its new value, and says whether they are known to be different secrets."""
 
 
-def read_retries(client: Client, revision: int, differs: Differs) -> dict[str, int]:
+def read_retries(client: Client, after: int, revision: int, differs: Differs) -> dict[str, int]:
     """Read the requests to retry stopped writes, up to ``revision``; none if the user may not read them.
 
-    The result maps a key of each stopped write to the revision of the request.
+    The result maps a key of each stopped write to the revision of the request. Requests up to the revision
+    ``after`` are left out, so that the secrets of old ones are not compared again and again.
     """
     with suppress(PermissionDenied):
         found = client.get_prefix(f"{RETRIES}/", max_mod_revision=revision).kvs
-        valid = (kv for kv in found if not kv.value or _has_new_secret(client, kv, differs))
+        recent = (kv for kv in found if kv.mod_revision > after)
+        valid = (kv for kv in recent if not kv.value or _has_new_secret(client, kv, differs))
         return {key_text(kv.key).removeprefix(RETRIES): kv.mod_revision for kv in valid}
     return {}
 
 
 def _has_new_secret(client: Client, request: KeyValue, differs: Differs) -> bool:
     """Whether the history shows that the request's transaction changed the secret of a key that it lists."""
+    revision = request.mod_revision
     for key in map(unquote_to_bytes, request.value.split()):
         with suppress(OutOfRange, PermissionDenied):
-            found = [client.get(key, revision=request.mod_revision - back) for back in (1, 0)]
-            old, new = (Entry(kv.value, kv.mod_revision) if kv else None for kv in found)
-            if old and new and differs(key_text(key), old, new):
+            old, new = (entries_of([client.range(key, revision=at).kvs]) for at in (revision - 1, revision))
+            if any(differs(name, old[name], new[name]) for name in old.keys() & new.keys()):
                 return True
     return False

@@ -71,6 +71,11 @@ def fleet(site, tmp_path):
         assert not any(secret in fleet.log(name) for name in fleet.names for secret in (OLD, NEW))
 
 
+def leave_group(fleet):
+    settings = fleet.config("h00")
+    settings.write_text(re.sub(r"\[rollout\].*?\n\n", "", settings.read_text(), flags=re.S))
+
+
 def runs(fleet, secret):
     wait_until(
         lambda: all(fleet.content(name).startswith(secret) for name in fleet.names), lambda: fleet.log("h01")
@@ -257,8 +262,8 @@ def test_a_line_is_not_sealed_anew_after_an_emergency_change_of_its_key(site):
 def test_a_host_without_a_group_answers_the_wait_of_a_reseal(site, tmp_path):
     """No file changes, so the host has no reason of its own to report before the minute is over."""
     with AgentFleet(tmp_path, 1, [site.url]) as fleet:
-        settings, resource = tmp_path / "h00/agent.toml", tmp_path / "h00/conf.d/app.toml"
-        settings.write_text(re.sub(r"\[rollout\].*?\n\n", "", settings.read_text(), flags=re.S))
+        leave_group(fleet)
+        resource = tmp_path / "h00/conf.d/app.toml"
         resource.write_text(resource.read_text().replace("[[template]]", '[[template]]\nmode = "0600"'))
         fleet.run("h00", "secret", "add", site.old)
         site.ctl(f"put {KEY} --seal", OLD)
@@ -364,9 +369,9 @@ def test_an_edit_without_a_change_does_not_report_a_stopped_value_as_applied(sit
 def opening(request, site, tmp_path):
     """A host that has the private key, with or without a group."""
     with AgentFleet(tmp_path, 1, [site.url]) as fleet:
-        settings, resource = tmp_path / "h00/agent.toml", tmp_path / "h00/conf.d/app.toml"
         if request.param == "alone":
-            settings.write_text(re.sub(r"\[rollout\].*?\n\n", "", settings.read_text(), flags=re.S))
+            leave_group(fleet)
+        resource = tmp_path / "h00/conf.d/app.toml"
         resource.write_text(resource.read_text().replace("[[template]]", '[[template]]\nmode = "0600"'))
         (tmp_path / "h00/templates/app.j2").write_text("{{ getv('/app/value') }} {{ getv('/app/login') }}\n")
         fleet.run("h00", "secret", "add", site.old)
@@ -418,7 +423,7 @@ def test_a_text_that_no_host_can_open_ends_no_stop(site, opening):
     site.ctl(f"put {KEY} --seal --wait", NEW)
 
 
-def test_a_new_sealing_stays_stopped_while_no_host_reads_it(site, keyless):
+def test_a_new_sealing_is_compared_when_its_only_reader_returns(site, keyless):
     keyless.signal("h01", signal.SIGTERM)
     wait_until(lambda: not is_locked(str(keyless.folder / "h01/state")), "the end of its agent")
     site.shows("doctor", "1 of 2 agents are stopped")

@@ -111,6 +111,7 @@ def _may_replace(decision: Decision, newer: Sequence[Write]) -> bool:
 
     Usually they may. But once hosts have had to start over, only new templates, a fix for a failing part and
     the first correction of each key get in, so that constant writes cannot keep a rollout from ending.
+    That key must be under test. If only a script's keys are, it may instead be one that was held.
     """
     log, progress, observed = decision.log, decision.progress, decision.observed
     keys = {key for write in newer for key in write.keys}
