@@ -11,7 +11,6 @@ import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from itertools import chain
 from typing import NamedTuple
 
 from etcd_agent.model.settings import AgentConfig
@@ -264,7 +263,7 @@ class Coordinator:
                 return state.log, state.bases
             log, bases = fitted
             # They are read even if nothing is stopped, because this decision may stop their writes.
-            oldest = min((each.revision for each in chain(log.pending, log.holds)), default=revision)
+            oldest = min([revision, *(it.revision for it in log.pending), *(it.revision for it in log.holds)])
             reading.retries = read_retries(self._client, oldest, revision, self._opener.differs)
         except PermissionDenied as error:
             return replace(state.log, error=self._missing_permission(readers, error)), state.bases
