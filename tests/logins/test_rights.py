@@ -23,7 +23,7 @@ def test_a_rotation_keeps_each_right(stack, tmp_path, engine, template):
         run(f"CREATE USER {user} {by} 'right'; GRANT {ALL} ON u TO {user}")
     run("ALTER USER chief SUPERUSER" if is_postgres else "GRANT ALL ON app.* TO chief")
     run(f"GRANT {ALL} ON dropped TO blue")
-    apply_fields = applying(stack, tmp_path, template, "compare = true")
+    apply_fields = applying(stack, tmp_path, template)
 
     def apply(user):
         return apply_fields(fields | {"user": user})
@@ -56,21 +56,21 @@ def test_a_rotation_keeps_each_right(stack, tmp_path, engine, template):
 
 
 @pytest.mark.parametrize("engine", ["postgres", "mariadb"])
-def test_without_the_setting_a_lost_right_to_a_table_only_warns(stack, tmp_path, engine):
+def test_without_the_comparison_a_lost_right_to_a_table_only_warns(stack, tmp_path, engine):
     _, fields, run = start(stack, engine)
     by = "PASSWORD" if engine == "postgres" else "IDENTIFIED BY"
     run("CREATE TABLE u (a INT); CREATE TABLE t (a INT)")
     for user in ("blue", "green"):
         run(f"CREATE USER {user} {by} 'right'; GRANT {ALL} ON u TO {user}")
     run(f"GRANT {ALL} ON t TO blue")
-    apply = applying(stack, tmp_path, "django.py.j2")
+    apply = applying(stack, tmp_path, "django.py.j2", "compare = false")
     apply(fields | {"user": "blue"})
     assert "lacks SELECT" in apply(fields | {"user": "green"})
     assert "green" in (tmp_path / "file").read_text()
 
 
 @pytest.mark.parametrize("engine", ["postgres", "mariadb"])
-def test_without_the_setting_a_user_needs_only_some_right(stack, tmp_path, engine):
+def test_without_the_comparison_a_user_needs_only_some_right(stack, tmp_path, engine):
     _, fields, run = start(stack, engine)
     by = "PASSWORD" if engine == "postgres" else "IDENTIFIED BY"
     users = {
@@ -83,7 +83,7 @@ def test_without_the_setting_a_user_needs_only_some_right(stack, tmp_path, engin
     run("CREATE TABLE t (a INT)")
     for user, rights in users.items():
         run(f"CREATE USER {user} {by} 'right'; GRANT {rights} ON t TO {user}")
-    apply = applying(stack, tmp_path, "django.py.j2")
+    apply = applying(stack, tmp_path, "django.py.j2", "compare = false")
     for user in list(users)[1:]:
         apply(fields | {"user": "wide"})
         said, waits = apply(fields | {"user": user}), (engine, user) == ("postgres", "viewer")
