@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import signal
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -134,11 +135,17 @@ def _signals() -> Iterator[None]:
         signal.alarm(REPEAT_S)
         raise Terminated
 
+    def report_others(dropped: sys.UnraisableHookArgs) -> None:
+        if dropped.exc_type is not Terminated:  # Its traceback would make a clean stop look like a crash.
+            report(dropped)
+
+    report, sys.unraisablehook = sys.unraisablehook, report_others
     handlers = {signal.SIGTERM: terminate, signal.SIGALRM: terminate, signal.SIGHUP: lambda *_: logs.reopen()}
     former = {number: signal.signal(number, handler) for number, handler in handlers.items()}
     try:
         yield
     finally:
         signal.alarm(0)
+        sys.unraisablehook = report
         for number, handler in former.items():
             signal.signal(number, handler)
